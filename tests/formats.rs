@@ -10,7 +10,13 @@ use moso_tests::samples::{self, Sample, bytes_of};
 /// are not in the bytes.
 const RENAMED: &[(&str, &str)] = &[
     ("false", "NotNeeded"),
-    ("Again", "Rerun"),
+    ("Again", "Retry"),
+    ("Again", "RetryCommand"),
+    ("Rerun", "Retry"),
+    ("Rerun", "RetryCommand"),
+    ("RerunAll", "RetryAll"),
+    ("Redo", "RemakeState"),
+    ("redo", "remake"),
     ("AuditWord", "AuditEvent"),
     ("word", "event"),
     ("words", "events"),

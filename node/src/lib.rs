@@ -21,18 +21,18 @@
 
 pub mod check;
 pub mod cli;
-pub mod coordination;
 pub mod config;
+pub mod coordination;
+pub mod data_tools;
 pub mod hangup;
+pub mod local_shards;
 mod log_filter;
 pub mod model;
 pub mod net;
 pub mod node;
-pub mod shared_state;
-pub mod data_tools;
 mod open_files;
 pub mod program;
 pub mod serve;
-pub mod local_shards;
+pub mod shared_state;
 
 pub use moso_queue::meta::stopping;

@@ -4,7 +4,7 @@ mod incomplete;
 mod numbers;
 mod old;
 mod random;
-mod redo;
+mod remake;
 mod watch;
 
 use crate::common::{Cluster, Program, Run, counts, report, result, take, until};

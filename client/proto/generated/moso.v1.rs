@@ -374,7 +374,7 @@ pub enum SkipCause {
     DependencyFailed = 5,
     BodyDeleted = 6,
     /// it has succeeded, and cannot run again
-    CannotRedo = 7,
+    CannotRemake = 7,
     Leased = 8,
     NotHeld = 9,
     /// nothing would change
@@ -405,7 +405,7 @@ impl SkipCause {
             Self::Finished => "SKIP_CAUSE_FINISHED",
             Self::DependencyFailed => "SKIP_CAUSE_DEPENDENCY_FAILED",
             Self::BodyDeleted => "SKIP_CAUSE_BODY_DELETED",
-            Self::CannotRedo => "SKIP_CAUSE_CANNOT_REDO",
+            Self::CannotRemake => "SKIP_CAUSE_CANNOT_REMAKE",
             Self::Leased => "SKIP_CAUSE_LEASED",
             Self::NotHeld => "SKIP_CAUSE_NOT_HELD",
             Self::Same => "SKIP_CAUSE_SAME",
@@ -428,7 +428,7 @@ impl SkipCause {
             "SKIP_CAUSE_FINISHED" => Some(Self::Finished),
             "SKIP_CAUSE_DEPENDENCY_FAILED" => Some(Self::DependencyFailed),
             "SKIP_CAUSE_BODY_DELETED" => Some(Self::BodyDeleted),
-            "SKIP_CAUSE_CANNOT_REDO" => Some(Self::CannotRedo),
+            "SKIP_CAUSE_CANNOT_REMAKE" => Some(Self::CannotRemake),
             "SKIP_CAUSE_LEASED" => Some(Self::Leased),
             "SKIP_CAUSE_NOT_HELD" => Some(Self::NotHeld),
             "SKIP_CAUSE_SAME" => Some(Self::Same),
@@ -451,6 +451,7 @@ pub struct Selector {
     /// at most 10,000 IDs, together with `tasks`
     #[prost(uint64, repeated, tag = "1")]
     pub jobs: ::prost::alloc::vec::Vec<u64>,
+    /// an action that names both jobs and tasks applies to all of them
     #[prost(uint64, repeated, tag = "2")]
     pub tasks: ::prost::alloc::vec::Vec<u64>,
     #[prost(string, tag = "3")]
@@ -483,7 +484,8 @@ pub struct Selector {
     pub ended_from_ms: u64,
     #[prost(uint64, tag = "13")]
     pub ended_before_ms: u64,
-    /// The remaining fields name tasks or jobs, as their IDs would.
+    /// The remaining fields name tasks or jobs, as their IDs would. A request may not name both by these means. A key can
+    /// pass to another task, so look it up before an action that you may have to repeat.
     ///
     /// the newest task of `owner`, or else of the caller, that has this key of Steps
     #[prost(string, tag = "14")]

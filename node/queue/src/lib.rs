@@ -25,7 +25,7 @@ pub mod records;
 pub use base::error::{Error, Refusal};
 pub use base::fault::Fault;
 pub use dispatch::ready::ReadyIndex;
-pub use leader::rerun::{ArchivedTask, Chosen, NoRedo};
+pub use leader::retry::{ArchivedTask, Chosen, NoRemake};
 pub use machine::Machine;
 pub use machine::tables::Class;
 pub use machine::unwritten::Unwritten;

@@ -9,14 +9,14 @@ mod rounds;
 mod search;
 
 use crate::coordination::router::Router;
+use crate::local_shards::calls::GetOffers;
+use crate::local_shards::local::COMMAND_TIMEOUT;
 use crate::shared_state::offers::Workers;
 use crate::shared_state::parked::ParkGuard;
 use crate::shared_state::places::machine;
 use crate::shared_state::request::release;
 use crate::shared_state::waiting::WaitGuard;
 use crate::shared_state::{NodeState, ShardSlot};
-use crate::local_shards::calls::GetOffers;
-use crate::local_shards::local::COMMAND_TIMEOUT;
 use crossbeam_skiplist::SkipMap;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use moso_proto::exclusion::State;

@@ -4,10 +4,10 @@
 //! operators can overrule it. It also tells the other nodes who asks it for work.
 
 use super::router::Router;
+use crate::local_shards::calls::{GetJob, MetaQueryCall};
 use crate::model::hint_frame::HintFrame;
 use crate::shared_state::metadata::Metadata;
 use crate::shared_state::offers::KEEP_MS;
-use crate::local_shards::calls::{GetJob, MetaQueryCall};
 use moso_proto::exclusion::{self, Exclusion, State};
 use moso_proto::{Code, JobId, JobState, setting};
 use moso_queue::Fault;

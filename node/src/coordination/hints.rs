@@ -180,9 +180,9 @@ pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::local_shards::local::tests::leader;
     use crate::model::hints::{ShardHint, ShardStatus};
     use crate::shared_state::updates::NodeReport;
-    use crate::local_shards::local::tests::leader;
     use std::sync::OnceLock;
     use std::task::{Context, Wake, Waker};
 

@@ -8,8 +8,8 @@ mod background;
 mod merger;
 mod writer;
 
-use crate::shared_state::request::{ConfirmedState, Request};
 use crate::local_shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
+use crate::shared_state::request::{ConfirmedState, Request};
 use moso_base::supervisor::is_told_to_stop;
 use moso_queue::Command;
 use moso_queue::records::retention::{HistoryMark, RetentionCommand};

@@ -3,6 +3,7 @@
 use super::cpu_load::CpuLoad;
 use crate::coordination::hints::waiting;
 use crate::coordination::outlook::{all_moves, moves_led_here};
+use crate::local_shards::mailbox::reactor_of;
 use crate::model::hints::{Figures, ShardStatus};
 use crate::net::peer::Peers;
 use crate::net::tls::{Tls, validity};
@@ -11,7 +12,6 @@ use crate::shared_state::outlook::Outlook;
 use crate::shared_state::rejections::Rejections;
 use crate::shared_state::sessions::Sessions;
 use crate::shared_state::updates::NodeReport;
-use crate::local_shards::mailbox::reactor_of;
 use moso_base::clock::{Clock, day_of};
 use moso_base::process;
 use moso_proto::health::{NodeHealth, Status};

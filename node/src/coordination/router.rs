@@ -4,14 +4,14 @@
 mod heartbeats;
 mod results;
 
+use crate::local_shards::calls::{MetaQueryCall, Propose, ProposeAll, ProposeMeta, ProposeResult, Read, Write};
+use crate::local_shards::local::{COMMAND_TIMEOUT, LocalShards, QUERY_TIMEOUT};
+use crate::local_shards::query::{self, ShardCall};
 use crate::model::lease;
 use crate::model::rpc::{Call, decode_fault};
 use crate::net::peer::{CallError, Peers};
 use crate::shared_state::NodeState;
 use crate::shared_state::names::BEHIND_MAX;
-use crate::local_shards::calls::{MetaQueryCall, Propose, ProposeAll, ProposeMeta, ProposeResult, Read, Write};
-use crate::local_shards::local::{COMMAND_TIMEOUT, LocalShards, QUERY_TIMEOUT};
-use crate::local_shards::query::{self, ShardCall};
 use bytes::Bytes;
 use moso_migrate::Migration;
 use moso_proto::Code;

@@ -1,20 +1,20 @@
 //! [Follows the upstream tasks](moso_queue::leader::upstream) of the shards led here.
 
 use super::router::Router;
-use crate::shared_state::ShardSlot;
-use crate::shared_state::request::{JobRequest, Request};
 use crate::local_shards::calls::{GetOutputs, GetRemade, ResumeTask, WhichEnded};
 use crate::local_shards::local::LocalShards;
 use crate::local_shards::query::on_reactor;
+use crate::shared_state::ShardSlot;
+use crate::shared_state::request::{JobRequest, Request};
 use futures::future::join_all;
 use moso_proto::ShardId;
 use moso_queue::Fault;
 use moso_queue::leader::duties::{self, Due, Facts};
-use moso_queue::leader::rerun::{RerunCall, RerunReply};
+use moso_queue::leader::retry::{RetryCall, RetryReply};
 use moso_queue::leader::upstream::resume::{self, Leaders};
 use moso_queue::leader::upstream::{Dependencies, Follower, News, Poll, Query, Response, locate};
 use moso_queue::records::command::Update;
-use moso_queue::records::redo::Remade;
+use moso_queue::records::remake::Remade;
 use moso_queue::records::workflow::Outputs;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -158,7 +158,7 @@ impl Leaders for Router {
         self.update(shard, update).await
     }
 
-    async fn rerun_stale(&self, shard: u16, call: RerunCall) -> Result<RerunReply, Fault> {
+    async fn retry_stale(&self, shard: u16, call: RetryCall) -> Result<RetryReply, Fault> {
         self.write(shard, &call).await
     }
 }

@@ -1,8 +1,8 @@
 //! Runs the [`Cleaner`] in the background, and returns the segments that states have released to the log.
 
-use crate::shared_state::NodeState;
 use crate::local_shards::replicas::LocalReplicas;
 use crate::local_shards::snapshot::receiver::Receiver;
+use crate::shared_state::NodeState;
 use moso_store::SpaceReclaimer;
 use moso_store::cleaner::{Cleaner, Pressure};
 use moso_store::disk::{Draw, Level};

@@ -15,13 +15,13 @@ mod waking;
 
 use self::store::GroupStore;
 pub use self::store::{META_RECORD, Records, put, remove};
-use crate::net::peer::Peers;
-use crate::shared_state::request::{ConfirmedState, Query, Requested};
-use crate::shared_state::{Counters, NodeState};
 use crate::local_shards::log_writer::{LogTask, LogWriter};
 use crate::local_shards::outbound::Outbound;
 use crate::local_shards::snapshot::{Loaded, Prepared};
 use crate::local_shards::state_writer::{StateWrite, StateWriter};
+use crate::net::peer::Peers;
+use crate::shared_state::request::{ConfirmedState, Query, Requested};
+use crate::shared_state::{Counters, NodeState};
 use moso_base::clock::{Clock, Reading};
 use moso_base::error::Error;
 use moso_base::limits::{CACHE_SHARE_MAX, CACHE_SHARE_MIN, ENTRY_CACHE_BYTES, UNWRITTEN_BYTES};

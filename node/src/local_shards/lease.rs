@@ -2,9 +2,9 @@
 
 mod unreadable;
 
+use crate::local_shards::local::{COMMAND_TIMEOUT, LocalShards, in_time};
 use crate::shared_state::Counters;
 use crate::shared_state::request::{Body, JobRequest, LeaseReply, LeasedJob, LeasedJobs, Request};
-use crate::local_shards::local::{COMMAND_TIMEOUT, LocalShards, in_time};
 use bytes::Bytes;
 use moso_base::error::Error;
 use moso_proto::{ShardId, pilot, v1};
@@ -337,8 +337,8 @@ fn lease(shard: u16, job: &LeasedJob, body: Bytes, queue: &QueueEntry, queue_all
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared_state::request::tests::{job, released};
     use crate::local_shards::local::tests::leader;
+    use crate::shared_state::request::tests::{job, released};
     use futures::FutureExt;
 
     #[test]

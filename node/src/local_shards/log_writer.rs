@@ -5,9 +5,9 @@
 //! A failed write or sync ends the process (law 1), because the contents of the disk are unknown then. Only writes that
 //! fail because the disk is full are retried: see [`moso_store::disk`].
 
+use crate::local_shards::outbound::Outbound;
 use crate::net::runtime::Blocking;
 use crate::shared_state::health::HealthState;
-use crate::local_shards::outbound::Outbound;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use metrics::Histogram;
 use moso_base::clock::Clock;

@@ -1,8 +1,8 @@
 //! The queues through which other threads reach a reactor.
 
-use crate::shared_state::inbox::Bell;
 use crate::local_shards::group::AnyGroup;
 use crate::local_shards::snapshot::Prepared;
+use crate::shared_state::inbox::Bell;
 use crossbeam::queue::{ArrayQueue, SegQueue};
 use moso_shard::{Message, TransferProgress};
 use std::sync::Arc;

@@ -7,13 +7,13 @@ mod leadership;
 mod retention;
 pub mod usage;
 
-use crate::shared_state::NodeState;
 use crate::local_shards::group::{Group, Kind};
 use crate::local_shards::log_writer::{LogTask, LogWriter};
 use crate::local_shards::mailbox::{Mailbox, reactor_of};
 use crate::local_shards::moves::{self, is_moving};
 use crate::local_shards::snapshot::sender::Sender as SnapshotSender;
 use crate::local_shards::state_writer::StateWrite;
+use crate::shared_state::NodeState;
 use crossbeam::channel::{Sender, bounded};
 use moso_base::error::Error;
 use moso_proto::setting;

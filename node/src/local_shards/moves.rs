@@ -5,12 +5,12 @@
 //! a move go on, leaders try the next step every few milliseconds for a short time. Ticks take the same steps, so a move
 //! does not depend on this module to complete.
 
+use crate::local_shards::group::{AnyGroup, Group, Kind};
+use crate::local_shards::snapshot::sender::Sender;
 use crate::model::hints::ShardStatus;
 use crate::net::peer::Peers;
 use crate::shared_state::NodeState;
 use crate::shared_state::metadata::Metadata;
-use crate::local_shards::group::{AnyGroup, Group, Kind};
-use crate::local_shards::snapshot::sender::Sender;
 use moso_base::error::Error;
 use moso_shard::Replica;
 use std::collections::BTreeMap;

@@ -22,9 +22,9 @@ pub use tasks::files::pending_outputs;
 pub use tasks::workflows::{forget, kept_since_ms, outdated};
 
 use self::archive::Archive;
+use crate::local_shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use crate::model::rpc::Call;
 use crate::shared_state::request::{ConfirmedState, JobRequest, Query, Request};
-use crate::local_shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use futures::FutureExt;
 use moso_base::limits::ROWS_READ_MAX;
 use moso_proto::{Code, ShardId};

@@ -1,9 +1,6 @@
 //! A task that owns replicas. It handles messages, finished appends and requests, ticks, runs a turn of each group
 //! that has work, and sleeps until woken.
 
-use crate::net::runtime::Blocking;
-use crate::shared_state::NodeState;
-use crate::shared_state::inbox::Bell;
 use crate::local_shards::group::{AnyGroup, Context, each_kind};
 use crate::local_shards::log_writer::LogWriter;
 use crate::local_shards::mailbox::{MESSAGES, Mailbox, Task};
@@ -12,6 +9,9 @@ use crate::local_shards::moves::Moves;
 use crate::local_shards::outbound::Outbound;
 use crate::local_shards::state_writer::StateWriter;
 use crate::local_shards::ticks::{Alarm, Ticks};
+use crate::net::runtime::Blocking;
+use crate::shared_state::NodeState;
+use crate::shared_state::inbox::Bell;
 use moso_base::clock::Clock;
 use moso_base::error::Error;
 use moso_base::process::slowdown;

@@ -4,12 +4,12 @@
 //! again; its log is removed; then the folder is deleted. A start completes an interrupted removal.
 
 use crate::config::Config;
-use crate::shared_state::NodeState;
-use crate::shared_state::inbox::Inbox;
 use crate::local_shards::group::AnyGroup;
 use crate::local_shards::log_writer::{LogTask, LogWriter};
 use crate::local_shards::mailbox::{Mailbox, Task, reactor_of};
 use crate::local_shards::open::Opener;
+use crate::shared_state::NodeState;
+use crate::shared_state::inbox::Inbox;
 use moso_base::error::Error;
 use moso_proto::shards::{FOUNDING_INCARNATION, node_of};
 use moso_queue::meta::MetaView;

@@ -1,13 +1,13 @@
 //! The background tasks that a node restarts if they fail.
 
+use crate::config::Config;
 use crate::coordination::router::Router;
 use crate::coordination::{exclusions, hints, messages, upstream, usage, workflows};
-use crate::config::Config;
+use crate::local_shards::maintenance::compaction;
 use crate::net::tls;
-use crate::shared_state::NodeState;
 use crate::open_files;
 use crate::serve::identity::{Guard, Security, audit};
-use crate::local_shards::maintenance::compaction;
+use crate::shared_state::NodeState;
 use metrics_exporter_prometheus::PrometheusHandle;
 use moso_base::supervisor::{Supervisor, propagate_panic};
 use moso_queue::meta::AuditEvent;

@@ -9,13 +9,13 @@
 //! then reads the uploads that have changed since, and adds them to the copies.
 
 use crate::coordination::router::Router;
-use crate::shared_state::request::{self, ConfirmedState};
-use crate::serve::api::caller::caller;
-use crate::serve::identity::Guard;
-use crate::serve::status::status;
 use crate::local_shards::local::{QUERY_TIMEOUT, in_time};
 use crate::local_shards::machine::{Figures, figures};
 use crate::local_shards::snapshot::outgoing::{Content, Outgoing};
+use crate::serve::api::caller::caller;
+use crate::serve::identity::Guard;
+use crate::serve::status::status;
+use crate::shared_state::request::{self, ConfirmedState};
 use moso_base::clock::Clock;
 use moso_base::error::Error;
 use moso_proto::Code;
@@ -199,8 +199,10 @@ impl BackupSource {
     /// and a reactor writes its state before it serves a read.
     async fn confirmed(&self, shard: u16) -> Result<Arc<StateStore>, Fault> {
         if shard > 0 {
-            return crate::local_shards::query::on_reactor(&self.router.local, shard, |snapshot| snapshot.store.clone())
-                .await;
+            return crate::local_shards::query::on_reactor(&self.router.local, shard, |snapshot| {
+                snapshot.store.clone()
+            })
+            .await;
         }
         let (send, answer) = oneshot::channel();
         let query = Box::new(move |snapshot: Option<ConfirmedState<'_, Objects>>| {

@@ -2,10 +2,10 @@
 
 use crate::coordination::dispatch::Dispatcher;
 use crate::coordination::router::Router;
-use crate::shared_state::NodeState;
+use crate::local_shards::calls::Keep;
 use crate::serve::api::jobs::JobsApi;
 use crate::serve::identity::Guard;
-use crate::local_shards::calls::Keep;
+use crate::shared_state::NodeState;
 use bytes::Bytes;
 use moso_queue::Fault;
 use moso_queue::records::blob::Blob;

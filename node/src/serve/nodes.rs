@@ -3,17 +3,17 @@
 mod answers;
 
 use crate::coordination::hints;
+use crate::local_shards::calls;
+use crate::local_shards::gather::{STRAGGLER_WAIT, gather};
+use crate::local_shards::local::LocalShards;
+use crate::local_shards::mailbox::{Mailbox, reactor_of};
+use crate::local_shards::snapshot::receiver::Receiver;
 use crate::model::hint_frame::HintFrame;
 use crate::model::lease;
 use crate::model::rpc::{Call as _, encode_fault};
 use crate::net::peer::{ANSWER_OK, PeerHandler};
 use crate::shared_state::rejections::Rejections;
 use crate::shared_state::sessions::Sessions;
-use crate::local_shards::calls;
-use crate::local_shards::gather::{STRAGGLER_WAIT, gather};
-use crate::local_shards::local::LocalShards;
-use crate::local_shards::mailbox::{Mailbox, reactor_of};
-use crate::local_shards::snapshot::receiver::Receiver;
 use answers::Incoming;
 use bytes::Bytes;
 use moso_migrate::Migration;

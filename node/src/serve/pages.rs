@@ -3,10 +3,10 @@
 use crate::coordination::info::ClusterInfo;
 use crate::model::hints::ShardStatus;
 use crate::net::tls::{Caller, Tls, validity};
-use crate::shared_state::NodeState;
 use crate::serve::gate::Gate;
 use crate::serve::gate::incoming::Counts;
 use crate::serve::identity::Guard;
+use crate::shared_state::NodeState;
 use axum::Router;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderValue, StatusCode, header};

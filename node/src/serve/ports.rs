@@ -1,12 +1,11 @@
 //! Serves the node's ports, except for the one for other nodes.
 
+use crate::config::Config;
 use crate::coordination::dispatch::Dispatcher;
 use crate::coordination::info::ClusterInfo;
 use crate::coordination::router::Router;
-use crate::config::Config;
 use crate::net::runtime::listen;
 use crate::net::tls::{Port, Tls};
-use crate::shared_state::sessions::Sessions;
 use crate::serve::api::admin::AdminApi;
 use crate::serve::api::caller::{identify, mark_public};
 use crate::serve::api::datasets::DatasetsApi;
@@ -26,6 +25,7 @@ use crate::serve::gate::{self, Gate};
 use crate::serve::host::ThisNode;
 use crate::serve::identity::Guard;
 use crate::serve::pages::{self, HttpState};
+use crate::shared_state::sessions::Sessions;
 use gate::http::Heads;
 use metrics_exporter_prometheus::PrometheusHandle;
 use moso_base::clock::Clock;

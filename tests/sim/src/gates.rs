@@ -62,8 +62,8 @@ impl Gates {
                     self.0.retain(|task, gate| !(*task..=*task + u64::from(gate.jobs)).contains(seq));
                 }
             }
-            (Command::Rerun(rerun), Reply::Acted { .. }) => {
-                if let Some(gate) = self.0.get_mut(&rerun.task) {
+            (Command::Retry(retry), Reply::Acted { .. }) => {
+                if let Some(gate) = self.0.get_mut(&retry.task) {
                     (gate.scouts, gate.goal, gate.pause, gate.closed) = (gate.jobs, 0, (0, 0), None);
                 }
             }

@@ -53,7 +53,7 @@ impl Client for Operator {
         if !env.calm && env.once_in(4) {
             // The change is based on what is committed at present. Other clients may do the same.
             let acked = env.history.acked.iter().rev().take(12).choose(&mut env.rng).copied();
-            let command = acked.and_then(|acked| Some((acked.shard, watch.oracle(acked.shard).rerun(acked.task)?)));
+            let command = acked.and_then(|acked| Some((acked.shard, watch.oracle(acked.shard).retry(acked.task)?)));
             if let Some((shard, command)) = command {
                 self.calls.send(env, shard, Ask::Command(command.to_bytes().into()), ());
             }

@@ -16,9 +16,9 @@ use super::{Env, rules};
 use crate::ensure_that;
 use bytes::Bytes;
 use moso_proto::{JobState, ShardId, TaskState};
-use moso_queue::leader::rerun::Storage;
+use moso_queue::leader::retry::Storage;
 use moso_queue::records::command::{
-    Command, EntryBuilder, Extend, JobResult, Outcome, Reply, Rerun, ResultStatus, Update, read_entry,
+    Command, EntryBuilder, Extend, JobResult, Outcome, Reply, ResultStatus, RetryCommand, Update, read_entry,
 };
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::EndedJob;
@@ -162,9 +162,9 @@ impl Oracle {
     }
 
     /// The command that runs all jobs of a task again that have ended without success.
-    pub fn rerun(&self, task: u64) -> Option<Command> {
-        let (rerun, count) = self.rerun_of(self.record(task)?, task)?;
-        (count > 0).then(|| Command::Rerun(Box::new(rerun)))
+    pub fn retry(&self, task: u64) -> Option<Command> {
+        let (retry, count) = self.retry_of(self.record(task)?, task)?;
+        (count > 0).then(|| Command::Retry(Box::new(retry)))
     }
 
     /// The live or ended task that is or has this step.
@@ -174,12 +174,12 @@ impl Oracle {
         live.or_else(|| self.workflow(step)).or_else(|| ended().filter(|ended| ended.workflow.is_none()))
     }
 
-    /// Like [`rerun`](Self::rerun) for a step, even if it has no such jobs. Also returns their number.
-    pub fn rerun_of(&self, ended: EndedTask, step: u64) -> Option<(Rerun, usize)> {
+    /// Like [`rerun`](Self::retry) for a step, even if it has no such jobs. Also returns their number.
+    pub fn retry_of(&self, ended: EndedTask, step: u64) -> Option<(RetryCommand, usize)> {
         let archived = self.archived(ended, step)?;
         let chosen = archived.choose(&BTreeSet::new(), |_| true);
-        let (rerun, count, _) = archived.command(&chosen.jobs, 2, "operator", |seq| self.body(seq)).ok()?;
-        Some((rerun, count))
+        let (retry, count, _) = archived.command(&chosen.jobs, 2, "operator", |seq| self.body(seq)).ok()?;
+        Some((retry, count))
     }
 
     pub fn archived(&self, ended: EndedTask, step: u64) -> Option<ArchivedTask> {
@@ -305,7 +305,7 @@ impl Oracle {
                 env.cover.count_n("leases taken back, never given", held.len() as u64);
                 self.unheld.extend(held);
             }
-            (Command::Act { .. } | Command::Rerun(_), Reply::Acted { .. }) | (_, Reply::Refused(_) | Reply::Done) => {}
+            (Command::Act { .. } | Command::Retry(_), Reply::Acted { .. }) | (_, Reply::Refused(_) | Reply::Done) => {}
             _ => ensure_that!("reply fits command", false, "{reply:?}"),
         }
         self.gates.applied(command, reply)?;
@@ -463,14 +463,14 @@ impl Oracle {
                 Command::Results { results, .. } => {
                     results.iter().any(|result| result.seq == seq && self.is_leased((seq, result.attempt), None))
                 }
-                _ => matches!(command, Command::Rerun(_) | Command::Update(_)),
+                _ => matches!(command, Command::Retry(_) | Command::Update(_)),
             };
             let forgets = job.session == 0 && self.ledger.has(seq) && remakes;
             let same =
                 before.is_none_or(|known| known.attempt == job.attempt && (known.session == job.session || forgets));
             ensure_that!("I5 attempts rise by one", same, "job {seq} was {before:?} and is {job:?}");
             let from = before.map(|known| known.state);
-            let once = matches!(command, Command::Rerun(_)) || !from.is_some_and(JobState::is_final);
+            let once = matches!(command, Command::Retry(_)) || !from.is_some_and(JobState::is_final);
             ensure_that!("I3 ended once", once, "job {seq} lives again");
             if from != Some(job.state) {
                 self.check_change(env, command, seq, from, job.state)?;
@@ -517,9 +517,9 @@ fn describe(command: &Command) -> String {
             let results: Vec<_> = results.iter().map(|r| (r.seq, r.attempt, r.outcome)).collect();
             format!("Results of session {session:x} {results:?}")
         }
-        Command::Rerun(rerun) => {
-            let jobs: Vec<_> = rerun.jobs.iter().map(|(job, _)| job.job.seq).collect();
-            format!("Rerun round {} task {} {jobs:?}, ended: {}", rerun.round, rerun.task, rerun.ended.is_some())
+        Command::Retry(retry) => {
+            let jobs: Vec<_> = retry.jobs.iter().map(|(job, _)| job.job.seq).collect();
+            format!("Rerun round {} task {} {jobs:?}, ended: {}", retry.round, retry.task, retry.ended.is_some())
         }
         Command::SubmitWorkflow(submit) => {
             let (jobs, build, merge) = (submit.work.array, submit.build.is_some(), submit.merge.is_some());

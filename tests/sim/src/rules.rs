@@ -6,9 +6,9 @@ use moso_queue::records::command::{Action, Command};
 /// Whether the command may change a job's state like this. `from` is `None` for a new job.
 pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool {
     if from.is_some_and(JobState::is_final) {
-        let rerun = matches!(command, Command::Rerun(_) | Command::RerunAll { .. })
+        let retry = matches!(command, Command::Retry(_) | Command::RetryAll { .. })
             && (from != Some(Finished) || remakes(command));
-        return rerun && matches!(to, Waiting | Defined | Activated);
+        return retry && matches!(to, Waiting | Defined | Activated);
     }
     let leased = from.is_some_and(JobState::is_leased);
     let parked = matches!(from, Some(Waiting | Defined | Throttled | Activated));
@@ -33,7 +33,7 @@ pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool 
         }
         Command::Act { action, .. } => consequence || acted(action, from, to) || (from.is_none() && !to.is_final()),
         // Array jobs that ended without a record get one.
-        Command::Rerun(_) | Command::RerunAll { .. } => from.is_none() && matches!(to, Waiting | Defined | Activated),
+        Command::Retry(_) | Command::RetryAll { .. } => from.is_none() && matches!(to, Waiting | Defined | Activated),
         Command::Plan { .. } => {
             consequence || (from.is_none() && matches!(to, Waiting | Defined | Throttled | Activated))
         }
@@ -45,11 +45,11 @@ pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool 
 
 /// Whether the command asks for finished jobs of a step to run again.
 pub fn remakes(command: &Command) -> bool {
-    matches!(command, Command::Rerun(rerun) if !rerun.outputs.is_empty())
+    matches!(command, Command::Retry(retry) if !retry.outputs.is_empty())
 }
 
 fn is_revision(command: &Command) -> bool {
-    matches!(command, Command::Rerun(rerun) if rerun.amend.as_ref().is_some_and(|amend| amend.revision.is_some()))
+    matches!(command, Command::Retry(retry) if retry.amend.as_ref().is_some_and(|amend| amend.revision.is_some()))
 }
 
 /// The end of a job may release, hold or close others of its task.
@@ -68,14 +68,14 @@ pub fn allowed_in_step(command: &Command, from: Option<JobState>, to: JobState) 
     match from {
         None => matches!(to, Waiting | Defined | Throttled | Activated | Closed),
         Some(Failed | Cancelled | Closed) => {
-            matches!(command, Command::Rerun(_) | Command::RerunAll { .. }) && to == Closed
+            matches!(command, Command::Retry(_) | Command::RetryAll { .. }) && to == Closed
         }
         Some(Finished) => remakes(command) && to == Closed,
         // No job starts while the build runs again, neither one that was ready nor one that has lost its attempt.
         Some(Defined | Activated) if to == Waiting => is_revision(command),
         Some(from) if from.is_leased() && to == Waiting => allowed(command, Some(from), Activated),
         // A watch that is told to stop looks at once.
-        Some(Defined) if matches!(command, Command::Rerun(rerun) if rerun.amend.as_ref().is_some_and(|amend| amend.ends_watch)) => {
+        Some(Defined) if matches!(command, Command::Retry(retry) if retry.amend.as_ref().is_some_and(|amend| amend.ends_watch)) => {
             to == Activated || is_consequence(from, to)
         }
         _ => is_consequence(from, to),

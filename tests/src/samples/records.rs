@@ -54,7 +54,7 @@ pub(super) fn read_record(what: &str, bytes: &[u8]) -> Result<Value, String> {
         "setbacks" => read_row::<moso_queue::machine::tables::Setbacks>(bytes),
         "slice" => read_row::<moso_queue::records::workflow::slices::Slice>(bytes),
         "merge_group" => read_row::<moso_queue::records::workflow::groups::Group>(bytes),
-        "remade" => read_row::<moso_queue::records::redo::Remade>(bytes),
+        "remade" => read_row::<moso_queue::records::remake::Remade>(bytes),
         "schedule" => read_row::<moso_queue::records::schedule::Schedule>(bytes),
         "failed_starts" => read_row::<moso_queue::machine::tables::FailedStarts>(bytes),
         "workflow" => read_row::<moso_queue::records::workflow::Workflow>(bytes),

@@ -160,7 +160,7 @@ impl Foreign for OldTasks {
         imported(task)?.change(service, &call.caller.user, apply).await
     }
 
-    async fn rerun(
+    async fn retry_jobs(
         &self,
         service: &PandaService,
         call: &Call,
@@ -168,7 +168,7 @@ impl Foreign for OldTasks {
         old: &Params,
         new: Params,
     ) -> Result<u64, Refusal> {
-        parts::retry::rerun(service, call, &imported(task)?, old, new).await
+        parts::retry::retry_jobs(service, call, &imported(task)?, old, new).await
     }
 
     async fn end_unbuilt(&self, service: &PandaService, task: &ForeignTask) -> Result<(), Fault> {

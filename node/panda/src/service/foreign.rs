@@ -105,7 +105,7 @@ pub trait Foreign: Send + Sync {
     ) -> Result<(), Fault>;
 
     /// Reruns the unfinished jobs of an ended task with new parameters, and returns their number.
-    async fn rerun(
+    async fn retry_jobs(
         &self,
         service: &PandaService,
         call: &Call,

@@ -45,7 +45,7 @@ impl ClientTask {
 
     /// Reruns its unfinished jobs with new parameters, and returns their number. `amend` does that for a task that
     /// [is amendable](Self::is_amendable). Any other task gets new parts.
-    pub async fn rerun<F>(
+    pub async fn retry_jobs<F>(
         &self,
         service: &PandaService,
         call: &Call,
@@ -57,7 +57,7 @@ impl ClientTask {
         F: Future<Output = Result<u64, Refusal>>,
     {
         match self.parted() {
-            Some(task) => task.keeper.rerun(service, call, task, old, new).await,
+            Some(task) => task.keeper.retry_jobs(service, call, task, old, new).await,
             None => amend(new).await,
         }
     }

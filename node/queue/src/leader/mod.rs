@@ -8,7 +8,7 @@ pub mod feeding;
 mod fixtures;
 pub mod leases;
 pub mod ready_jobs;
-pub mod rerun;
+pub mod retry;
 pub mod returns;
 pub mod rights;
 pub mod schedules;

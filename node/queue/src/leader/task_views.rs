@@ -209,7 +209,7 @@ fn stale_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
         None => ("jobs", "an input, the table or the command was changed".to_owned()),
     };
     let (stale, verb) = (step.stale(), if step.stale() == 1 { "is" } else { "are" });
-    let remedy = match steps.can_redo() {
+    let remedy = match steps.can_remake() {
         _ if steps.owes(step) => "it will be made again".into(),
         true => format!("run `moso retry {id}`"),
         false => "its outputs cannot be replaced, so submit it again".into(),

@@ -99,8 +99,8 @@ impl Machine {
         let Some(workflow) = self.workflow_of(seq) else { return };
         let seq = workflow.seq;
         // Later commands of the same retry bring the same body, and must not mark jobs that have run with it.
-        let can_redo = self.steps(seq).is_some_and(|steps| steps.can_redo());
-        if amend.revision.is_none() && !amend.outdated.is_empty() && old_body != Some(workflow.body) && can_redo {
+        let can_remake = self.steps(seq).is_some_and(|steps| steps.can_remake());
+        if amend.revision.is_none() && !amend.outdated.is_empty() && old_body != Some(workflow.body) && can_remake {
             self.mark_stale(seq, &amend.outdated);
         }
         let workflow = self.workflows.edit(&seq).expect("just looked at");

@@ -46,7 +46,7 @@ use crate::records::effect::Effects;
 use crate::records::job::{Job, Progress, Reason, Report, WorkDone};
 use crate::records::notice::Notices;
 use crate::records::origin::UniqueKey;
-use crate::records::redo::Remade;
+use crate::records::remake::Remade;
 use crate::records::retention::Retention;
 use crate::records::schedule::{Schedule, ScheduleKey};
 use crate::records::task::Task;
@@ -182,7 +182,7 @@ impl Machine {
         match command {
             Command::Submit(submit) => self.submit(*submit, effects),
             Command::SubmitUnlessWaiting(submit) => self.submit_unless_waiting(*submit, effects),
-            Command::RerunAll { not_before_ms, tasks } => self.rerun_all(not_before_ms, tasks, effects),
+            Command::RetryAll { not_before_ms, tasks } => self.retry_all(not_before_ms, tasks, effects),
             Command::Retention(command) => self.change_retention(*command, effects),
             Command::Lease { session, worker, ttl_ms, request, queue, jobs } => {
                 self.lease((session, &worker), ttl_ms, request, queue, &jobs, effects)
@@ -196,7 +196,7 @@ impl Machine {
             Command::TimeOut { jobs, fail, code } => self.time_out(&jobs, fail, code, effects),
             Command::Act { action, targets, actor } => self.act(&action, &targets, &actor, effects),
             Command::Prune { below_ms } => self.prune(below_ms),
-            Command::Rerun(rerun) => self.rerun(*rerun, effects),
+            Command::Retry(retry) => self.retry(*retry, effects),
             Command::Extend(extend) => self.extend(*extend, effects),
             Command::Plan { task, step } => self.plan(task, step, effects),
             Command::Level(level) => {

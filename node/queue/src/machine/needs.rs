@@ -97,7 +97,7 @@ impl Machine {
     }
 
     /// Gives failed jobs that run again what a further attempt would have got. `ended`: their task, unless it is live.
-    pub(super) fn more_for_rerun(&self, seq: u64, ended: Option<&EndedTask>, jobs: &mut [(EndedJob, Bytes)]) {
+    pub(super) fn more_for_retry(&self, seq: u64, ended: Option<&EndedTask>, jobs: &mut [(EndedJob, Bytes)]) {
         let of_ended = || ended?.parts().map(|(step, _)| step).find(|step| step.seq == seq);
         let task = self.task(seq).or_else(of_ended);
         let plan = task.and_then(|task| task.plan.as_ref());

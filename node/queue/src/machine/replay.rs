@@ -33,7 +33,7 @@ impl Level {
     }
 
     /// Ended jobs can run again.
-    pub fn reruns_jobs(self) -> bool {
+    pub fn retries_jobs(self) -> bool {
         self.0 >= 4
     }
 
@@ -148,7 +148,7 @@ impl Level {
     }
 
     /// Finished jobs can run again.
-    pub fn redoes_finished_jobs(self) -> bool {
+    pub fn remakes_finished_jobs(self) -> bool {
         self.0 >= 9
     }
 
@@ -168,7 +168,7 @@ impl Level {
     }
 
     /// A job that has run before does not wait for its start time when it runs again.
-    pub fn reruns_at_once(self) -> bool {
+    pub fn retries_at_once(self) -> bool {
         self.0 >= 10
     }
 

@@ -94,7 +94,7 @@ impl Machine {
     }
 
     /// Lets the retry policy start afresh for a job that runs again.
-    pub(super) fn note_rerun(&mut self, seq: u64, leases: u32) {
+    pub(super) fn note_retry(&mut self, seq: u64, leases: u32) {
         if leases > 0
             && let Some(setbacks) = self.edit_setbacks(seq)
         {

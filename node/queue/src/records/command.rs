@@ -106,7 +106,7 @@ pub enum Target {
 
 /// Reruns a task's ended jobs.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Rerun {
+pub struct RetryCommand {
     /// [`Machine::rounds`](crate::Machine::rounds) when the archive was read. If it has risen since, the jobs may have
     /// run again already, and the command changes nothing.
     pub round: u64,
@@ -121,7 +121,7 @@ pub struct Rerun {
     pub actor: Box<str>,
     /// Holds for these jobs and the rest of the task. Without jobs, the command only changes the task.
     pub amend: Option<Box<Amend>>,
-    /// For a step: the [numbers of the outputs](crate::records::redo) of the finished ones among `jobs`.
+    /// For a step: the [numbers of the outputs](crate::records::remake) of the finished ones among `jobs`.
     pub outputs: Ranges,
 }
 
@@ -137,7 +137,7 @@ pub struct Extend {
     pub jobs: u32,
     /// Replaces the body of its jobs; empty: they keep it.
     pub body: Bytes,
-    /// This and `ended` are as in [`Rerun`].
+    /// This and `ended` are as in [`RetryCommand`].
     pub round: u64,
     pub ended: Option<Box<(EndedTask, Bytes)>>,
     pub amend: Option<Box<Amend>>,
@@ -206,7 +206,7 @@ pub enum Command {
         /// Unix ms.
         below_ms: u64,
     },
-    Rerun(Box<Rerun>),
+    Retry(Box<RetryCommand>),
     Extend(Box<Extend>),
     /// Carries out a decision on a task's plan.
     Plan {
@@ -220,10 +220,10 @@ pub enum Command {
     Blobs(Box<BlobChange>),
     Schedule(Box<ScheduleCommand>),
     /// Reruns jobs of several tasks, which were all read in the same round. The reply has a verdict for each task.
-    RerunAll {
+    RetryAll {
         /// The jobs end again at this time or later, even if the shard's time stands still.
         not_before_ms: u64,
-        tasks: Vec<Rerun>,
+        tasks: Vec<RetryCommand>,
     },
     Retention(Box<RetentionCommand>),
     /// Like `Submit`, but takes the unique key from a task that has started.

@@ -2,7 +2,7 @@
 
 use super::plan::Dropped;
 use super::ranges::Ranges;
-use super::redo::RANGES_MAX;
+use super::remake::RANGES_MAX;
 use super::task::Task;
 use crate::base::error::Refusal;
 use moso_proto::Code;
@@ -38,7 +38,7 @@ impl Dropping {
             return refuse(Code::Invalid, "each must be unsuccessful and listed once, and replaced ones must stay so");
         }
         // Such an output has a number, and its readers wait until it has been remade.
-        let mut remade = work.redo().map(|redo| redo.unfinished.clone()).unwrap_or_default();
+        let mut remade = work.remake().map(|remake| remake.unfinished.clone()).unwrap_or_default();
         if all.iter().any(|range| remade.remove(range)) {
             return refuse(Code::WrongState, "one of them had finished before, so retry it until it finishes again");
         }

@@ -15,7 +15,7 @@ pub mod notice;
 pub mod origin;
 pub mod plan;
 pub mod ranges;
-pub mod redo;
+pub mod remake;
 mod rest_end;
 pub mod retention;
 pub mod rows;

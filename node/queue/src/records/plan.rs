@@ -171,7 +171,7 @@ impl Plan {
         // Other jobs count on an output that is being remade, so its job must neither be closed nor be left failed.
         reaches(finished, jobs, goal)
             && !self.expects_input()
-            && self.progress.redo.as_ref().is_none_or(|redo| redo.unfinished.is_empty())
+            && self.progress.remake.as_ref().is_none_or(|remake| remake.unfinished.is_empty())
     }
 
     /// The stage that follows from the numbers of jobs by state, and why.

@@ -37,7 +37,7 @@ impl Stored for Retention {
 /// Add variants only at the end, because the log stores their positions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RetentionCommand {
-    /// `round` is as in [`Rerun`](super::command::Rerun).
+    /// `round` is as in [`RetryCommand`](super::command::RetryCommand).
     Delete {
         round: u64,
         tasks: Vec<Deletion>,

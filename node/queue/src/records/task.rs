@@ -3,7 +3,7 @@
 
 mod encoding;
 pub(crate) mod near;
-mod redo;
+mod remake;
 pub(crate) mod rest;
 
 use super::class::{ClassId, ClassKey};
@@ -120,7 +120,7 @@ impl Task {
                 progress.feed.iter_mut().for_each(|feed| feed.since_ms = now_ms);
                 // The machine adds the sizes of inputs to classes.
                 policy.inputs = policy.inputs.as_ref().map(|_| Default::default());
-                (progress.stage, progress.samples, progress.verdict, progress.ended, progress.redo) =
+                (progress.stage, progress.samples, progress.verdict, progress.ended, progress.remake) =
                     Default::default();
                 plan
             }),

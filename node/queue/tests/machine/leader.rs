@@ -5,10 +5,10 @@ use moso_queue::Machine;
 use moso_queue::base::codec::decode_value;
 use moso_queue::leader::duties;
 use moso_queue::records::blob::{Blob, BlobChange};
-use moso_queue::records::command::{Action, Amend, Command, EndedAs, Rerun, Target, Update};
+use moso_queue::records::command::{Action, Amend, Command, EndedAs, RetryCommand, Target, Update};
 use moso_queue::records::job::EndedJob;
 use moso_queue::records::notice::Notices;
-use moso_queue::records::redo::Remade;
+use moso_queue::records::remake::Remade;
 use moso_queue::records::rows;
 use std::collections::BTreeSet;
 
@@ -37,23 +37,23 @@ impl Store {
         let archived = self.archived(machine, step)?;
         let chosen = archived.choose(&BTreeSet::new(), |_| retry);
         let body = |seq| Ok::<_, ()>(self.bodies.get(&seq).cloned());
-        let (rerun, ..) = archived.command(&chosen.jobs, 1, "ann", body).unwrap();
-        Some(Command::Rerun(Box::new(Rerun { amend: Some(Box::new(amend)), ..rerun })))
+        let (retry, ..) = archived.command(&chosen.jobs, 1, "ann", body).unwrap();
+        Some(Command::Retry(Box::new(RetryCommand { amend: Some(Box::new(amend)), ..retry })))
     }
 
     /// Runs a job of this step again even if it has finished. `None`: the stale jobs.
-    pub fn redo(&self, machine: &Machine, step: u64, job: Option<u64>) -> Result<Command, &'static str> {
+    pub fn remake(&self, machine: &Machine, step: u64, job: Option<u64>) -> Result<Command, &'static str> {
         let mut archived = self.archived(machine, step).ok_or("no such task")?;
         let step = archived.step().clone();
         let wanted = |ended: &EndedJob| job.map_or(step.is_stale(ended.job.seq), |job| job == ended.job.seq);
-        archived.redo(wanted).map_err(|(why, _)| why.text())?;
+        archived.remake(wanted).map_err(|(why, _)| why.text())?;
         let chosen = archived.choose(&BTreeSet::new(), wanted);
         let body = |seq| Ok::<_, ()>(self.bodies.get(&seq).cloned());
-        let (mut rerun, ..) = archived.command(&chosen.jobs, 1, "ann", body).unwrap();
+        let (mut retry, ..) = archived.command(&chosen.jobs, 1, "ann", body).unwrap();
         archived
-            .find_outputs::<()>(&mut rerun, |keys| Ok(self.rows.range(keys).map(|(_, row)| row.clone()).collect()))
+            .find_outputs::<()>(&mut retry, |keys| Ok(self.rows.range(keys).map(|(_, row)| row.clone()).collect()))
             .unwrap();
-        Ok(Command::Rerun(Box::new(rerun)))
+        Ok(Command::Retry(Box::new(retry)))
     }
 
     /// Tells a task that its parent remakes an output.

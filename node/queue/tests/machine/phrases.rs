@@ -34,8 +34,8 @@ use moso_proto::step::Role;
 use moso_queue::Machine;
 use moso_queue::records::blob::{Blob, BlobChange};
 use moso_queue::records::command::{
-    Action, Amend, Command, Extend, Input, MergeOptions, ParentOptions, Rerun, StepChange, Submit, SubmitWorkflow,
-    Update, WorkflowOptions,
+    Action, Amend, Command, Extend, Input, MergeOptions, ParentOptions, RetryCommand, StepChange, Submit,
+    SubmitWorkflow, Update, WorkflowOptions,
 };
 use moso_queue::records::dropped::Dropping;
 use moso_queue::records::plan::Dropped;
@@ -147,9 +147,9 @@ impl Context<'_> {
             "resume" => {
                 let amend = Some(Box::new(Amend { follows_on: true, ..Amend::default() }));
                 let (round, actor) = (machine.rounds(), "moso".into());
-                Command::Rerun(Box::new(Rerun { round, task, actor, amend, ..Rerun::default() }))
+                Command::Retry(Box::new(RetryCommand { round, task, actor, amend, ..RetryCommand::default() }))
             }
-            "redo" => store.redo(machine, task, fields.maybe("job")?)?,
+            "redo" => store.remake(machine, task, fields.maybe("job")?)?,
             "remade" => {
                 let (output, round) = (fields.take("output", 0)?, fields.take("round", 1)?);
                 store.mark_stale(machine, task, output, round).ok_or("nothing to mark")?

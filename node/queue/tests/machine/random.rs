@@ -11,7 +11,7 @@ use moso_proto::JobState;
 use moso_proto::level::LEVEL;
 use moso_queue::machine::check;
 use moso_queue::records::command::{
-    Action, Amend, Command, EntryBuilder, JobResult, Outcome, Reply, Rerun, ResultStatus, Target, Update,
+    Action, Amend, Command, EntryBuilder, JobResult, Outcome, Reply, ResultStatus, RetryCommand, Target, Update,
 };
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::{EndedJob, Job};
@@ -235,8 +235,8 @@ fn helpful(machine: &Machine) -> Vec<Command> {
         }
         if steps.workflow.watch.as_ref().is_some_and(|watch| watch.open && watch.end == WatchEnd::None) {
             let (round, amend) = (machine.rounds(), Some(Box::new(Amend { ends_watch: true, ..Amend::default() })));
-            let rerun = Rerun { round, task, amend, ..Rerun::default() };
-            commands.push(Command::Rerun(Box::new(rerun)));
+            let retry = RetryCommand { round, task, amend, ..RetryCommand::default() };
+            commands.push(Command::Retry(Box::new(retry)));
         }
     }
     let leased = machine.jobs().from(0).filter(|job| job.state.is_leased());

@@ -254,8 +254,8 @@ fn a_child_continues_after_a_retry_of_its_parent_and_its_rows_are_deleted_with_i
     assert_eq!(state, TaskState::Finished);
     (child.case.is_killed, child.case.outputs) = (false, vec![vec![1]; 8]);
     let record = child.store.ended(&child.machine, TASK).unwrap();
-    let rerun = duties::resume(record, Outputs::default(), child.machine.rounds(), &Default::default());
-    child.apply(&Command::Rerun(rerun.unwrap().into()));
+    let retry = duties::resume(record, Outputs::default(), child.machine.rounds(), &Default::default());
+    child.apply(&Command::Retry(retry.unwrap().into()));
     let (state, after) = child.outcome();
     assert!(state == TaskState::Done && after.starts_with(&before) && child.reads_all(&after), "{state:?} {after:?}");
 

@@ -33,7 +33,7 @@ pub enum On {
     Act(Action, fn(u64) -> Target, u64),
     Amend(bool, Amend),
     /// The job at this position even if it has finished, or the stale jobs.
-    Redo(Option<u64>),
+    Remake(Option<u64>),
     /// The parent remakes this output in this round.
     Remade(u32, u64),
     Extend(u32, u64, Option<Amend>),
@@ -76,7 +76,7 @@ impl On {
                 Command::Act { action, targets: vec![target(step.seq + at)], actor: "ann".into() }
             }
             On::Amend(retry, amend) => store.amendment(machine, step.seq, retry, amend)?,
-            On::Redo(at) => store.redo(machine, step.seq, at.map(|at| step.first() + at)).ok()?,
+            On::Remake(at) => store.remake(machine, step.seq, at.map(|at| step.first() + at)).ok()?,
             On::Remade(output, round) => store.mark_stale(machine, task, output, round)?,
             On::Extend(jobs, id, amend) => {
                 let (submission, amend) = (submission(id * 500, 80 + id), amend.map(Box::new));
@@ -309,7 +309,7 @@ pub fn on() -> impl Strategy<Value = On> {
         3 => (0..2u32, prop::bool::weighted(0.2)).prop_map(|(less, fails)| On::Registered(less, fails)),
         1 => (prop::bool::weighted(0.2), names()).prop_map(|(stop, add)| On::Notify(stop, add)),
         2 => any::<bool>().prop_map(On::Notified),
-        4 => option::weighted(0.7, 0..3u64).prop_map(On::Redo),
+        4 => option::weighted(0.7, 0..3u64).prop_map(On::Remake),
         2 => (0..4u32, 1..4u64).prop_map(|(output, round)| On::Remade(output, round)),
         1 => Just(On::Stalled),
         4 => option::weighted(0.7, 0..6u32).prop_map(On::Arrived),

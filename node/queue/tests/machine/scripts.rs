@@ -75,18 +75,18 @@ impl Shard {
         }
     }
 
-    fn rerun(&mut self, task: u64, jobs: &[u64], attempts: u32, round: Option<u64>) -> Result<String, Box<dyn Error>> {
+    fn retry(&mut self, task: u64, jobs: &[u64], attempts: u32, round: Option<u64>) -> Result<String, Box<dyn Error>> {
         let mut archived = self.store.archived(&self.machine, task).ok_or("no such task")?;
         archived.round = round.unwrap_or(archived.round);
         let chosen = archived.choose(&BTreeSet::new(), |job| jobs.is_empty() || jobs.contains(&job.job.seq));
         let body = |seq| Ok::<_, Box<dyn Error>>(self.store.bodies.get(&seq).cloned());
-        let (rerun, _, gone) = archived.command(&chosen.jobs, attempts, "ann", body)?;
+        let (retry, _, gone) = archived.command(&chosen.jobs, attempts, "ann", body)?;
         assert!(gone.is_empty(), "bodies of {gone:?} are gone");
         let blocked = match chosen.blocked.len() {
             0 => String::new(),
             count => format!("{count} blocked\n"),
         };
-        Ok(blocked + &self.propose(command::Command::Rerun(Box::new(rerun)))?)
+        Ok(blocked + &self.propose(command::Command::Retry(Box::new(retry)))?)
     }
 
     fn verify(&self) -> Result<(), Box<dyn Error>> {
@@ -141,7 +141,7 @@ impl goldenscript::Runner for Shard {
             }
             Command::Show => print::show(&self.machine),
             Command::Flood { count } => self.flood(*count)?,
-            Command::Rerun { task, jobs, attempts, round } => self.rerun(*task, jobs, attempts.unwrap_or(3), *round)?,
+            Command::Rerun { task, jobs, attempts, round } => self.retry(*task, jobs, attempts.unwrap_or(3), *round)?,
             Command::Extend { task, jobs, from, number } => {
                 self.submissions += 1;
                 let submission = submission(self.now_ms, number.unwrap_or(self.submissions));

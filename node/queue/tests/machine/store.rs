@@ -62,8 +62,8 @@ impl Store {
         effects.bodies_dropped.iter().for_each(|seq| drop(self.bodies.remove(seq)));
         self.kept.extend(effects.bodies_kept.iter().map(|(seq, _)| seq));
         let lives = |seq: u64| machine.job(seq).is_some() || machine.task(seq).is_some();
-        let rerun = effects.bodies.iter().map(|(seq, _)| *seq).filter(|&seq| lives(seq));
-        for seq in effects.bodies_dropped.iter().copied().chain(rerun) {
+        let retry = effects.bodies.iter().map(|(seq, _)| *seq).filter(|&seq| lives(seq));
+        for seq in effects.bodies_dropped.iter().copied().chain(retry) {
             self.kept.remove(&seq);
         }
         for (seq, time, record) in &effects.ended_rests {

@@ -12,7 +12,7 @@ use moso_queue::leader::rights::Principal;
 use moso_queue::machine::Machine;
 use moso_queue::records::class::{ClassId, ClassKey};
 use moso_queue::records::command::{
-    Action, Command, EntryBuilder, Extend, JobResult, Outcome, Rerun, Submit, SubmitJob, Target, Update,
+    Action, Command, EntryBuilder, Extend, JobResult, Outcome, RetryCommand, Submit, SubmitJob, Target, Update,
 };
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::{EndedJob, Job, Report};
@@ -52,7 +52,7 @@ pub enum Op {
     /// For the current attempt.
     Phase(u64, u8),
     /// Runs jobs of a task again, or all that ended without success.
-    Rerun {
+    RetryCommand {
         task: u64,
         jobs: Vec<u64>,
     },
@@ -92,7 +92,7 @@ impl Op {
         match self {
             Op::Result { seq, .. } | Op::Unheld(seq) | Op::Phase(seq, _) | Op::Extend { before: seq, .. } => vec![seq],
             Op::Expire(jobs) | Op::TimeOut { jobs, .. } => jobs.iter_mut().collect(),
-            Op::Rerun { task, jobs } => jobs.iter_mut().chain([task]).collect(),
+            Op::RetryCommand { task, jobs } => jobs.iter_mut().chain([task]).collect(),
             Op::Plain(Command::Lease { jobs, .. } | Command::Wake { jobs }) => jobs.iter_mut().collect(),
             Op::Plain(Command::Results { results, .. }) => results.iter_mut().map(|result| &mut result.seq).collect(),
             Op::Plain(Command::Plan { task, .. }) => vec![task],
@@ -112,8 +112,8 @@ impl Op {
             Op::On(index, on) => on.command(index, machine, store).unwrap_or(NOTHING),
             Op::Late(index) => earlier.get(index.index(earlier.len().max(1))).cloned().unwrap_or(NOTHING),
             // Leaders take ended tasks from the archive, so they propose none that never was there.
-            Op::Plain(Command::Rerun(rerun)) if !store.ended_tasks.contains_key(&rerun.task) => {
-                Command::Rerun(Box::new(Rerun { ended: None, ..Rerun::clone(rerun) }))
+            Op::Plain(Command::Retry(retry)) if !store.ended_tasks.contains_key(&retry.task) => {
+                Command::Retry(Box::new(RetryCommand { ended: None, ..RetryCommand::clone(retry) }))
             }
             Op::Plain(command) => command.clone(),
             Op::Result { seq, behind, outcome, report } => {
@@ -134,7 +134,7 @@ impl Op {
                 let attempt = machine.job(*seq).map_or(1, |j| j.attempt);
                 Command::Phase { jobs: vec![(*seq, attempt, *phase)] }
             }
-            Op::Rerun { task, jobs } => {
+            Op::RetryCommand { task, jobs } => {
                 let tasks = store.ended_tasks.keys().copied().chain(machine.tasks_from(0).map(|task| task.seq));
                 let task = tasks.filter(|seq| seq <= task).max();
                 let Some(archived) = task.and_then(|task| store.archived(machine, task)) else {
@@ -142,9 +142,9 @@ impl Op {
                 };
                 let chosen = archived.choose(&BTreeSet::new(), |job| jobs.is_empty() || jobs.contains(&job.job.seq));
                 let body = |seq| Ok::<_, ()>(store.bodies.get(&seq).cloned());
-                let (rerun, _, gone) = archived.command(&chosen.jobs, 2, "ann", body).unwrap();
+                let (retry, _, gone) = archived.command(&chosen.jobs, 2, "ann", body).unwrap();
                 assert!(gone.is_empty(), "bodies of {gone:?} are gone");
-                Command::Rerun(Box::new(rerun))
+                Command::Retry(Box::new(retry))
             }
             Op::Bulk { deletes, state } => {
                 let (who, call) = (Principal { operator: true, ..Principal::default() }, bulk::call(machine, *state));
@@ -342,7 +342,7 @@ fn ended_task(submit: Submit) -> Option<EndedTask> {
 }
 
 /// Mostly with records that do not fit the machine.
-fn rerun() -> impl Strategy<Value = Rerun> {
+fn retry_command() -> impl Strategy<Value = RetryCommand> {
     let job = (SEQS, state(), 0..4u32, class(), report()).prop_map(|(seq, state, attempt, class, report)| {
         let job = Job { attempt, ..Job::new(seq, 1, ClassId(0), state, 7) };
         let report = report.map_or_else(Report::default, |report| *report);
@@ -357,7 +357,7 @@ fn rerun() -> impl Strategy<Value = Rerun> {
                 ended.task.seq = task;
                 Box::new((ended, Bytes::from_static(b"body")))
             });
-            Rerun { round, task, ended, jobs, attempts, actor, amend, outputs: (1..attempts).into() }
+            RetryCommand { round, task, ended, jobs, attempts, actor, amend, outputs: (1..attempts).into() }
         },
     )
 }
@@ -417,7 +417,7 @@ pub fn command() -> impl Strategy<Value = Command> {
         1 => (0..20_000u64).prop_map(|below_ms| Command::Prune { below_ms }),
         1 => prop_oneof![9 => 0..6u32, 1 => 6..=level::LEVEL].prop_map(Command::Level),
         3 => (SEQS, step()).prop_map(|(task, step)| Command::Plan { task, step }),
-        1 => rerun().prop_map(|rerun| Command::Rerun(Box::new(rerun))),
+        1 => retry_command().prop_map(|retry| Command::Retry(Box::new(retry))),
     ]
 }
 
@@ -433,7 +433,7 @@ pub fn op() -> impl Strategy<Value = Op> {
         1 => seqs().prop_map(Op::Expire),
         1 => SEQS.prop_map(Op::Unheld),
         1 => (any::<bool>(), option::of(state())).prop_map(|(deletes, state)| Op::Bulk { deletes, state }),
-        2 => (SEQS, prop_oneof![Just(Vec::new()), seqs()]).prop_map(|(task, jobs)| Op::Rerun { task, jobs }),
+        2 => (SEQS, prop_oneof![Just(Vec::new()), seqs()]).prop_map(|(task, jobs)| Op::RetryCommand { task, jobs }),
         1 => (prop_oneof![SEQS, Just(u64::MAX)], 0..4u32, 0..40u64)
             .prop_map(|(before, jobs, id)| Op::Extend { before, jobs, id }),
         1 => (any::<Index>(), step()).prop_map(|(index, step)| Op::Plan(index, step)),

@@ -2,7 +2,7 @@
 
 use super::Deleter;
 use crate::coordination::router::Router;
-use crate::local_shards::calls::{Candidate, RerunCall};
+use crate::local_shards::calls::{Candidate, RetryCall};
 use crate::local_shards::query::{ends_from, on_disk, on_reactor};
 use moso_base::clock::day_of;
 use moso_base::error::Error;
@@ -60,7 +60,7 @@ async fn expire_some(deleter: &mut Deleter<'_>, shard: u16, kept_ms: u64, lag_ms
     let days: BTreeMap<u64, u16> =
         ends.iter().map(|&(position, task)| (task, day_of(Position(position).time_ms()))).collect();
     let tasks = days.into_iter().map(|(task, day)| Candidate { task, day: Some(day) }).collect();
-    let call = RerunCall { states: vec![JobState::Finished], ended_ms: 0..until.time_ms(), ..RerunCall::default() };
+    let call = RetryCall { states: vec![JobState::Finished], ended_ms: 0..until.time_ms(), ..RetryCall::default() };
     // Workflows have a retention period of their own.
     deleter.run(shard, tasks, &call, false, &mut Tally::default()).await?;
     local.command(shard, Command::Retention(Box::new(RetentionCommand::Expired(last + 1))).to_bytes().into()).await?;

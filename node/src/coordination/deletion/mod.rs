@@ -5,7 +5,7 @@ pub mod expiry;
 pub mod quota;
 
 use super::router::Router;
-use crate::local_shards::calls::{Candidate, DeleteTasks, FindNeeded, RerunCall};
+use crate::local_shards::calls::{Candidate, DeleteTasks, FindNeeded, RetryCall};
 use futures::future::try_join_all;
 use moso_proto::ShardId;
 use moso_queue::Fault;
@@ -46,7 +46,7 @@ impl<'a> Deleter<'a> {
         &mut self,
         shard: u16,
         tasks: Vec<Candidate>,
-        call: &RerunCall,
+        call: &RetryCall,
         tally: &mut Tally,
     ) -> Result<(), Fault> {
         let workflows = self.run(shard, tasks, call, false, tally).await?;
@@ -58,7 +58,7 @@ impl<'a> Deleter<'a> {
         &mut self,
         shard: u16,
         tasks: Vec<Candidate>,
-        call: &RerunCall,
+        call: &RetryCall,
         with_workflows: bool,
         tally: &mut Tally,
     ) -> Result<Vec<Candidate>, Fault> {

@@ -2,9 +2,9 @@
 
 use super::{Dispatcher, Leases};
 use crate::coordination::router::Router;
+use crate::local_shards::gather::{STRAGGLER_WAIT, gather};
 use crate::model::lease::{self, decode_answers, encode_parts};
 use crate::shared_state::ShardSlot;
-use crate::local_shards::gather::{STRAGGLER_WAIT, gather};
 use moso_queue::Fault;
 use moso_queue::dispatch::facts::Facts;
 use moso_queue::dispatch::query::{Findings, LeaseQuery, Part};

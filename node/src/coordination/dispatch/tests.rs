@@ -1,9 +1,9 @@
 use super::*;
+use crate::local_shards::local::tests::leader;
 use crate::net::peer::{Answer, PeerConfig, PeerHandler, Peers};
 use crate::shared_state::inbox::Inbox;
 use crate::shared_state::request::Request;
 use crate::shared_state::request::tests::released;
-use crate::local_shards::local::tests::leader;
 use bytes::Bytes;
 use moso_proto::ShardId;
 use moso_store::{DataFolder, StoreId};

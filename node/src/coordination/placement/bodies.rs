@@ -1,9 +1,9 @@
 //! Replaces this node's damaged job bodies with copies from other replicas. See `node/docs/bodies.md`.
 
 use crate::coordination::router::Router;
-use crate::shared_state::NodeState;
 use crate::local_shards::calls::{BodyCopy, GetBody};
 use crate::local_shards::query::{on_disk, on_reactor};
+use crate::shared_state::NodeState;
 use bytes::Bytes;
 use moso_base::error::Error;
 use moso_proto::ShardId;

@@ -1,7 +1,7 @@
 //! Decides which nodes this one connects to.
 
-use crate::coordination::router::Router;
 use crate::config::Config;
+use crate::coordination::router::Router;
 use crate::local_shards::calls::GetNodes;
 use moso_queue::meta::MetaView;
 use rand::seq::IteratorRandom as _;

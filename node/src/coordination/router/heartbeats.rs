@@ -2,8 +2,8 @@
 //! calls does not grow with the number of shards.
 
 use super::{CALL_TIMEOUT, Router};
-use crate::model::calls::{HeartbeatAnswer, HeartbeatBatch, HeartbeatCall};
 use crate::local_shards::local::{HEARTBEAT_PATIENCE, HEARTBEAT_TIMEOUT};
+use crate::model::calls::{HeartbeatAnswer, HeartbeatBatch, HeartbeatCall};
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use tokio::time::{Instant, timeout_at};
@@ -75,8 +75,8 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared_state::request::{JobRequest, Request};
     use crate::local_shards::local::tests::leader;
+    use crate::shared_state::request::{JobRequest, Request};
     use moso_shard::jobs::HeartbeatReply;
     use std::time::Duration;
     use tokio::time::sleep;

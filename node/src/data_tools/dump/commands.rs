@@ -48,12 +48,12 @@ fn shown(command: &Command) -> Value {
             json!({ "act": format!("{action:?}"), "targets": targets, "actor": actor })
         }
         Command::Prune { below_ms } => json!({ "prune": below_ms }),
-        Command::Rerun(rerun) => {
-            let jobs: Vec<_> = rerun.jobs.iter().map(|(job, _)| job.job.seq).collect();
-            json!({ "again": jobs, "task": rerun.task, "actor": rerun.actor })
+        Command::Retry(retry) => {
+            let jobs: Vec<_> = retry.jobs.iter().map(|(job, _)| job.job.seq).collect();
+            json!({ "again": jobs, "task": retry.task, "actor": retry.actor })
         }
-        Command::RerunAll { not_before_ms, tasks } => {
-            let jobs: Vec<_> = tasks.iter().flat_map(|rerun| &rerun.jobs).map(|(job, _)| job.job.seq).collect();
+        Command::RetryAll { not_before_ms, tasks } => {
+            let jobs: Vec<_> = tasks.iter().flat_map(|retry| &retry.jobs).map(|(job, _)| job.job.seq).collect();
             json!({ "again": jobs, "tasks": tasks.len(), "not_before_ms": not_before_ms })
         }
         Command::Retention(change) => json!({ "retention": format!("{change:?}") }),

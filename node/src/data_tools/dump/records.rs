@@ -2,9 +2,9 @@
 
 use super::line::Line;
 use super::{Printer, hex};
-use crate::model::views::decode_change;
 use crate::data_tools::folder::ReplicaFolder;
 use crate::data_tools::replay::AnyMachine;
+use crate::model::views::decode_change;
 use bytes::Bytes;
 use moso_base::error::{Error, damaged_record};
 use moso_proto::object::kind;

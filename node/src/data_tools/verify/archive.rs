@@ -1,8 +1,8 @@
 //! Verifies the archive and the status log of a replica: every record can be decoded and is filed under the right day,
 //! and each ended job has one.
 
-use crate::model::views::decode_change;
 use crate::data_tools::finding::{Remedy, Report, name_some};
+use crate::model::views::decode_change;
 use bytes::Bytes;
 use moso_base::error::{Result, damaged_record};
 use moso_queue::Machine;

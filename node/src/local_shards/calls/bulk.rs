@@ -3,7 +3,7 @@
 use moso_queue::leader::control::Account;
 use moso_queue::leader::control::Tally;
 use moso_queue::leader::control::batch::Charges;
-use moso_queue::leader::rerun::RerunCall;
+use moso_queue::leader::retry::RetryCall;
 use moso_queue::leader::select::{Caller, Filter};
 use moso_queue::records::origin::UniqueKey;
 use moso_store::state::IndexKey;
@@ -40,7 +40,7 @@ pub struct CountedFailures {
 /// Finds tasks that may have ended jobs which a call selects.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FindCandidates {
-    pub call: RerunCall,
+    pub call: RetryCall,
     pub at: Search,
 }
 
@@ -74,7 +74,7 @@ pub struct Candidates {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RetryTasks {
     pub tasks: Vec<Candidate>,
-    pub call: RerunCall,
+    pub call: RetryCall,
     pub caller: Caller,
     /// Whether the jobs have been counted towards their owners' limits.
     pub is_charged: bool,
@@ -105,7 +105,7 @@ pub struct DeleteTasks {
     pub tasks: Vec<Candidate>,
     /// The step and position at which the first task is continued.
     pub from: Option<(Pass, (u64, u32))>,
-    pub call: RerunCall,
+    pub call: RetryCall,
     pub caller: Caller,
     /// Those of the tasks on which others depend.
     pub needed: BTreeSet<u64>,

@@ -1,11 +1,11 @@
 //! The kind and the reply type of every call.
 
 use super::{blobs::*, bulk::*, commands::*, jobs::*, lists::*, nodes::*, schedules::*, tasks::*};
+use crate::local_shards::snapshot;
 use crate::model::calls::{HeartbeatAnswer, HeartbeatBatch, HeartbeatCall};
 use crate::model::rpc::{Call, Codec, named, protobuf, raw};
 use crate::shared_state::offers::Workers;
 use crate::shared_state::registry::{StopCall, Stopped, WorkerPage};
-use crate::local_shards::snapshot;
 use bytes::Bytes;
 use moso_migrate::{ChunkRequest, UploadPart};
 use moso_proto::{Code, v1};
@@ -17,7 +17,7 @@ use moso_queue::meta::Object;
 use moso_queue::records::blob::Blob;
 use moso_queue::records::command::Reply;
 use moso_queue::records::notice::Notices;
-use moso_queue::records::redo::Remade;
+use moso_queue::records::remake::Remade;
 use moso_queue::records::schedule::Schedule;
 use std::collections::BTreeSet;
 
@@ -136,10 +136,10 @@ calls! {
     120 Read: GetRemade => Option<Remade>;
     135 Read: HasEarlierTask => bool;
 
-    192 Write: RerunCall => RerunReply;
+    192 Write: RetryCall => RetryReply;
     193 Write: ExtendTask => Reply;
     194 Write: SubmitUnique => Reply;
-    195 Write: AmendTask => RerunReply;
+    195 Write: AmendTask => RetryReply;
     196 Write: ChangeNotices => Notices;
     197 Write: ChangeBlob => Option<Blob>;
     198 Write: PutBatchRows => ();

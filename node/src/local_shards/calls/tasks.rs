@@ -1,7 +1,7 @@
 //! Calls that read or change tasks.
 
 pub use moso_queue::leader::feeding::{InputQuery, InputReply};
-pub use moso_queue::leader::rerun::{Amendment, Force, Priorities, RerunCall, RerunReply, StepPriorities};
+pub use moso_queue::leader::retry::{Amendment, Force, Priorities, RetryCall, RetryReply, StepPriorities};
 pub use moso_queue::leader::upstream::Ended;
 
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use moso_proto::step::Role;
 use moso_queue::records::notice::Notices;
 use moso_queue::records::plan::NameSeries;
 use moso_queue::records::ranges::Ranges;
-use moso_queue::records::redo::Remade;
+use moso_queue::records::remake::Remade;
 use moso_queue::records::workflow::Outputs;
 use moso_queue::records::workflow::slices::Slice;
 use serde::{Deserialize, Serialize};
@@ -145,7 +145,7 @@ pub struct AdoptNotices {
 /// Changes a task, and reruns some of its jobs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct AmendTask {
-    pub rerun: RerunCall,
+    pub retry: RetryCall,
     pub amendment: Amendment,
 }
 

@@ -1,13 +1,13 @@
 //! The meta group: the operator's objects, replicated to every node.
 
 use super::{Context, Group, Kind, Turned};
+use crate::local_shards::bootstrap::{Bootstrap, peer_of};
+use crate::local_shards::snapshot::Loaded;
 use crate::net::peer::Peers;
 use crate::shared_state::NodeState;
 use crate::shared_state::metadata::Metadata;
 use crate::shared_state::request::Request;
 use crate::shared_state::shards::Shards;
-use crate::local_shards::bootstrap::{Bootstrap, peer_of};
-use crate::local_shards::snapshot::Loaded;
 use moso_base::error::Error;
 use moso_proto::shards::node_of;
 use moso_queue::Fault;

@@ -1,7 +1,7 @@
 //! A replica's state in RocksDB.
 
-use crate::shared_state::ends::{Ends, Source};
 use crate::local_shards::state_writer::{Outcome, StateWrite, StateWriter};
+use crate::shared_state::ends::{Ends, Source};
 use moso_base::clock::day_of;
 use moso_base::error::Error;
 use moso_proto::ShardId;

@@ -1,7 +1,7 @@
 //! Takes jobs whose bodies cannot be read out of a lease, so that they do not hold up the others.
 
-use crate::shared_state::request::{Body, LeasedJob};
 use crate::local_shards::local::LocalShards;
+use crate::shared_state::request::{Body, LeasedJob};
 use bytes::Bytes;
 use moso_base::error::Error;
 use moso_queue::records::command::{JobResult, Outcome};

@@ -1,8 +1,8 @@
 //! Gathers the facts from which [`moso_shard::leadership`] decides where a group's leader should be.
 
+use crate::local_shards::group::{Group, Kind};
 use crate::net::peer::Peers;
 use crate::shared_state::NodeState;
-use crate::local_shards::group::{Group, Kind};
 use moso_proto::shards::node_of;
 use moso_shard::leadership::{Action, Duty, Leadership, Standing};
 use moso_shard::pace::Pace;

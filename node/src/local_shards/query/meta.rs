@@ -1,8 +1,8 @@
 //! Queries to the meta group led here, confirmed by a quorum.
 
-use crate::shared_state::request::{ConfirmedState, Request};
 use crate::local_shards::calls::MetaQueryCall;
 use crate::local_shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
+use crate::shared_state::request::{ConfirmedState, Request};
 use moso_queue::Fault;
 use moso_queue::meta::{AuditEntry, Object};
 use moso_shard::objects::Objects;

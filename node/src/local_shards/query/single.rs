@@ -3,10 +3,10 @@
 use super::archive::{self, Archive, array_of};
 use super::jobs::{attempts, batch_jobs};
 use super::{ShardCall, ShardQuery, damaged, not_found, on_disk, on_reactor, peek};
-use crate::model::views;
-use crate::shared_state::request::ConfirmedState;
 use crate::local_shards::calls::FindByKey;
 use crate::local_shards::calls::{GetJob, GetTask};
+use crate::model::views;
+use crate::shared_state::request::ConfirmedState;
 use bytes::Bytes;
 use moso_base::clock::Clock;
 use moso_base::error;

@@ -9,7 +9,7 @@ use moso_base::error::Error;
 use moso_queue::ArchivedTask;
 use moso_queue::Fault;
 use moso_queue::base::limits::COMMAND_JOBS_MAX;
-use moso_queue::leader::rerun;
+use moso_queue::leader::retry;
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::ClassKeyRef;
 use moso_queue::records::job::EndedJob;
@@ -142,12 +142,12 @@ impl Live {
     }
 
     /// Decodes a window for the rules.
-    pub(super) fn decode(&self, window: Window) -> Result<(ArchivedTask, rerun::Window), Fault> {
+    pub(super) fn decode(&self, window: Window) -> Result<(ArchivedTask, retry::Window), Fault> {
         let Window { task, lives, step: (step, _), positions, records, unmade } = window;
         let decode =
             |(at, record): (u32, _)| Ok((at, EndedJob::decode(step.first() + u64::from(at), record).map_err(damaged)?));
         let jobs = records.into_iter().map(decode).collect::<Result<_, Fault>>()?;
         let task = ArchivedTask::new(self.round, (task, step.seq), lives, jobs, unmade.into_iter());
-        Ok((task, rerun::Window { end: positions.end, now_ms: self.now_ms, era_ms: self.era_ms }))
+        Ok((task, retry::Window { end: positions.end, now_ms: self.now_ms, era_ms: self.era_ms }))
     }
 }

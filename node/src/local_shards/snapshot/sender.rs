@@ -2,12 +2,12 @@
 
 use super::outgoing::Outgoing;
 use super::{CHUNK_BYTES, ChunkHead, Done, Offer, TRANSFERS_MAX};
-use crate::model::rpc::{Call, decode_fault};
-use crate::net::peer::{CallError, Peers};
-use crate::shared_state::NodeState;
 use crate::local_shards::calls::SnapshotChunk;
 use crate::local_shards::mailbox::{Mailbox, Task, reactor_of};
 use crate::local_shards::state_writer::StateWrite;
+use crate::model::rpc::{Call, decode_fault};
+use crate::net::peer::{CallError, Peers};
+use crate::shared_state::NodeState;
 use bytes::Bytes;
 use moso_base::error::Error;
 use moso_proto::Code;

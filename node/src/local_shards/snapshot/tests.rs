@@ -195,7 +195,8 @@ fn a_destroyed_replica_is_never_opened_again() {
     let hard_state = HardState { term: 4, ..HardState::default() };
     log.append(&[ShardAppend { shard: SHARD, hard_state: Some(&hard_state), ..ShardAppend::default() }]).unwrap();
     // The node ended right after the folder was renamed.
-    std::fs::rename(&dir, dir.with_file_name(format!("{SHARD}-{PEER}.{}", crate::local_shards::replicas::GONE))).unwrap();
+    std::fs::rename(&dir, dir.with_file_name(format!("{SHARD}-{PEER}.{}", crate::local_shards::replicas::GONE)))
+        .unwrap();
     crate::local_shards::replicas::finish_destroying(data.path(), &log).unwrap();
     assert!(moso_store::replicas_on_disk(data.path()).unwrap().is_empty());
     assert_eq!(log.load(SHARD).hard_state, HardState::default());

@@ -2,10 +2,10 @@
 
 use crate::model::hints::WorkerSignal;
 use crate::model::job_output::JobOutput;
+use crate::serve::status::invalid;
 use crate::shared_state::Counters;
 use crate::shared_state::sessions::Push;
 use crate::shared_state::sessions::reads::OutputReads;
-use crate::serve::status::invalid;
 use moso_base::limits::RESULTS_BYTES_MAX;
 use moso_proto::{Code, JobId, v1};
 use moso_queue::Fault;

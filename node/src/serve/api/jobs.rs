@@ -25,11 +25,11 @@ mod workflow;
 
 use crate::coordination::router::Router;
 use crate::coordination::successors;
-use crate::shared_state::Counters;
+use crate::local_shards::calls::GetJob;
 use crate::serve::gate::{Gate, Reason};
 use crate::serve::identity::Guard;
 use crate::serve::status::{busy, status};
-use crate::local_shards::calls::GetJob;
+use crate::shared_state::Counters;
 use moso_base::clock::Clock;
 use moso_panda::PandaService;
 use moso_proto::id::shard_of_name;

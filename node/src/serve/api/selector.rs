@@ -1,8 +1,8 @@
 //! Converts the API's selectors to filters for each shard, and reads and writes the cursors of lists.
 
 use super::check;
-use crate::serve::status::invalid;
 use crate::local_shards::calls::From;
+use crate::serve::status::invalid;
 use moso_proto::{Code, JobId, JobState, TaskId, v1};
 use moso_queue::Fault;
 use moso_queue::base::limits::TEXT_BYTES_MAX;

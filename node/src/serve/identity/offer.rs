@@ -68,8 +68,8 @@ pub(super) fn authorities(ca: &Path, cert: &Path) -> Result<Vec<Bytes>, String> 
 }
 
 fn certificates(key: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let pem = moso_fs::text::pem(&read_file(key, path)?)
-        .map_err(|error| format!("{key} = {}: {error}", path.display()))?;
+    let pem =
+        moso_fs::text::pem(&read_file(key, path)?).map_err(|error| format!("{key} = {}: {error}", path.display()))?;
     match CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>() {
         Ok(none) if none.is_empty() => Err(format!("{key} = {}: it contains no certificate", path.display())),
         read => read.map_err(|error| format!("{key} = {}: {error}", path.display())),

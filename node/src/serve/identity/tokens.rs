@@ -4,10 +4,10 @@ use super::issuer::{Issuer, read_issuers};
 use super::offer;
 use super::remote::{Found, Pace, RemoteKeys};
 use moso_base::limits::TOKENS_CACHED_MAX;
-use moso_proto::grant::{Grants, Role, audience, claim, is_name};
 use moso_credentials::token::{
     ALGORITHMS, Algorithm, Claims, Expected, KeySet, TokenError, claimed_issuer, claimed_key, seconds, verify_at,
 };
+use moso_proto::grant::{Grants, Role, audience, claim, is_name};
 use moso_proto::v1::LoginProvider;
 use parking_lot::Mutex;
 use serde::Deserialize;

@@ -1,10 +1,6 @@
 //! Passes each call from another node to the part of this node that answers it.
 
 use super::Calls;
-use crate::model::calls::{HeartbeatBatch, HeartbeatCall};
-use crate::model::encoding::unreadable;
-use crate::model::rpc::Call;
-use crate::shared_state::registry::StopCall;
 use crate::local_shards::calls::GetBody;
 use crate::local_shards::calls::{
     GetNodes, GetOffers, KnownNodes, ListWorkers, MetaQueryCall, Propose, ProposeAll, ProposeMeta, ProposeResult,
@@ -14,6 +10,10 @@ use crate::local_shards::local::HEARTBEAT_PATIENCE;
 use crate::local_shards::query::ShardCall;
 use crate::local_shards::snapshot::receiver::Receiver;
 use crate::local_shards::{bootstrap, query, snapshot};
+use crate::model::calls::{HeartbeatBatch, HeartbeatCall};
+use crate::model::encoding::unreadable;
+use crate::model::rpc::Call;
+use crate::shared_state::registry::StopCall;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use moso_migrate::ChunkRequest;

@@ -7,14 +7,14 @@ use crate::oracle::Oracle;
 use crate::watch::Watch;
 use moso_proto::{Code, ShardId};
 use moso_queue::leader::control::{Host, Ownership, TaskSummary};
-use moso_queue::leader::rerun::{Amendment, Priorities, RerunCall, RerunReply, StepPriorities, Window};
+use moso_queue::leader::retry::{Amendment, Priorities, RetryCall, RetryReply, StepPriorities, Window};
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::upstream::locate;
 use moso_queue::leader::upstream::resume::{self, Leaders};
 use moso_queue::leader::{duties, task_views};
 use moso_queue::meta::MetaView;
 use moso_queue::records::command::Update;
-use moso_queue::records::redo::Remade;
+use moso_queue::records::remake::Remade;
 use moso_queue::records::workflow::Outputs;
 use moso_queue::{Command, Fault};
 use std::cell::Cell;
@@ -123,18 +123,18 @@ impl Host for SimHost {
         Ok(names.into_iter().map(Into::into).collect())
     }
 
-    async fn rerun(
+    async fn send_retry(
         &self,
         shard: ShardId,
-        call: RerunCall,
+        call: RetryCall,
         amendment: Option<Amendment>,
-    ) -> Result<(RerunReply, bool), Fault> {
+    ) -> Result<(RetryReply, bool), Fault> {
         let decide = move |oracle: &Oracle| {
             let archived = oracle.record(call.task).and_then(|task| oracle.archived(task, call.task));
             let machine = oracle.machine();
             let window = Window { end: u32::MAX, now_ms: machine.now_ms(), era_ms: machine.jumps().era_start_ms() };
-            let (reply, rerun) = archived.ok_or_else(not_found)?.plan(&call, amendment, window, oracle)?;
-            Ok((reply, rerun.map(|rerun| Command::Rerun(rerun.into()))))
+            let (reply, retry) = archived.ok_or_else(not_found)?.plan(&call, amendment, window, oracle)?;
+            Ok((reply, retry.map(|retry| Command::Retry(retry.into()))))
         };
         self.write(shard.0, decide).await
     }
@@ -165,8 +165,8 @@ impl Leaders for SimHost {
     async fn resume(&self, task: u64, parent: Outputs, remade: Option<Remade>) -> Result<(), Fault> {
         let (shard, task) = locate(task);
         let resume = move |oracle: &Oracle| {
-            let rerun = duties::resume(oracle.workflow(task)?, parent, oracle.machine().rounds(), &USUAL);
-            Some(Command::Rerun(rerun?.into()))
+            let retry = duties::resume(oracle.workflow(task)?, parent, oracle.machine().rounds(), &USUAL);
+            Some(Command::Retry(retry?.into()))
         };
         let mark = move |oracle: &Oracle| {
             let update = duties::mark_stale(&oracle.workflow(task)?, remade?, oracle.machine().rounds());
@@ -180,7 +180,7 @@ impl Leaders for SimHost {
         self.wait(|receipt| Operation::Propose(shard, Command::Update(update.into()), receipt)).await
     }
 
-    async fn rerun_stale(&self, shard: u16, call: RerunCall) -> Result<RerunReply, Fault> {
-        Ok(self.rerun(ShardId(shard), call, None).await?.0)
+    async fn retry_stale(&self, shard: u16, call: RetryCall) -> Result<RetryReply, Fault> {
+        Ok(self.send_retry(ShardId(shard), call, None).await?.0)
     }
 }

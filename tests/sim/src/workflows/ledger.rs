@@ -110,12 +110,12 @@ impl Ledger {
                     self.of(*task).into_iter().for_each(|account| account.was_killed = true);
                 }
             }
-            (Command::Rerun(rerun), Reply::Acted { .. }) => {
-                let Some(account) = self.of(rerun.task) else { return Ok(()) };
-                let outputs = rerun.outputs.iter().flatten().map(|output| (output, env.now_ms));
-                account.remade[account.role_of(rerun.task + 1) as usize].extend(outputs);
-                if let Some(amend) = &rerun.amend {
-                    account.amended(amend, !rerun.jobs.is_empty())?;
+            (Command::Retry(retry), Reply::Acted { .. }) => {
+                let Some(account) = self.of(retry.task) else { return Ok(()) };
+                let outputs = retry.outputs.iter().flatten().map(|output| (output, env.now_ms));
+                account.remade[account.role_of(retry.task + 1) as usize].extend(outputs);
+                if let Some(amend) = &retry.amend {
+                    account.amended(amend, !retry.jobs.is_empty())?;
                 }
             }
             (Command::Extend(extend), Reply::Submitted { repeated: false, .. }) => {
@@ -317,8 +317,8 @@ pub fn check_followers(ledgers: &BTreeMap<u16, &Ledger>) -> Check {
         };
         let parent = &ledgers[&shard.0].tasks[&id.seq()];
         let Workflow { registration, close, note, .. } = &follower.numbers;
-        let can_redo = registration.is_none() && close.is_none() && note.is_empty();
-        if follower.has_succeeded && can_redo && follower.forgotten_ms.is_none() {
+        let can_remake = registration.is_none() && close.is_none() && note.is_empty();
+        if follower.has_succeeded && can_remake && follower.forgotten_ms.is_none() {
             let last = if parent.numbers.merge.is_some() { Role::Merge } else { Role::Work };
             follower.check_fresh(Role::Work, &parent.remade[last as usize])?;
         }

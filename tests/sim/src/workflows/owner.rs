@@ -11,8 +11,8 @@ use moso_queue::leader::control::Tally;
 use moso_queue::leader::control::act::Act;
 use moso_queue::leader::select::{Filter, RightfulTargets, targets};
 use moso_queue::records::command::{
-    Action, Amend, Command, EndedAs, Extend, MergeOptions, ParentOptions, Rerun, StepChange, Submit, SubmitWorkflow,
-    Update, WorkflowOptions,
+    Action, Amend, Command, EndedAs, Extend, MergeOptions, ParentOptions, RetryCommand, StepChange, Submit,
+    SubmitWorkflow, Update, WorkflowOptions,
 };
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::rows;
@@ -126,7 +126,7 @@ fn retry(env: &mut Env, oracle: &Oracle, task: &EndedTask) -> Vec<Command> {
     let Some(steps) = task.steps() else { return Vec::new() };
     let failed = steps.iter().find(|step| step.ended() > step.finished()).filter(|_| !env.once_in(4));
     let step = failed.or(steps.iter().choose(&mut env.rng));
-    let Some((rerun, _)) = step.and_then(|step| oracle.rerun_of(task.clone(), step.seq)) else { return Vec::new() };
+    let Some((retry, _)) = step.and_then(|step| oracle.retry_of(task.clone(), step.seq)) else { return Vec::new() };
     let change = StepChange {
         role: Some(*pick(env, Role::ALL)),
         priority: env.once_in(3).then_some(300),
@@ -136,7 +136,7 @@ fn retry(env: &mut Env, oracle: &Oracle, task: &EndedTask) -> Vec<Command> {
     };
     let (files, ends_watch) = (env.once_in(2).then(|| names(env)), env.once_in(4));
     let amend = Amend { steps: vec![change], files, ends_watch, ..Amend::default() };
-    vec![Command::Rerun(Box::new(Rerun { amend: env.once_in(2).then(|| Box::new(amend)), ..rerun }))]
+    vec![Command::Retry(Box::new(RetryCommand { amend: env.once_in(2).then(|| Box::new(amend)), ..retry }))]
 }
 
 fn extend(env: &mut Env, oracle: &Oracle, task: EndedTask) -> Option<Command> {
@@ -166,7 +166,7 @@ fn end_watch(machine: &Machine) -> Option<Command> {
     let task = live.find(|workflow| workflow.watch.as_ref().is_some_and(goes_on))?.seq;
     let amend = Some(Box::new(Amend { ends_watch: true, ..Amend::default() }));
     let (round, actor) = (machine.rounds(), "owner".into());
-    Some(Command::Rerun(Box::new(Rerun { round, task, actor, amend, ..Rerun::default() })))
+    Some(Command::Retry(Box::new(RetryCommand { round, task, actor, amend, ..RetryCommand::default() })))
 }
 
 /// Releases the tasks that wait for their owner: they are held or paused, or their parent has failed.

@@ -55,7 +55,7 @@ async fn start(
 
 /// Reruns the unfinished jobs of an ended task, and merges what is not merged. This and later retries use these
 /// parameters. Returns the number of the jobs.
-pub async fn rerun(
+pub async fn retry_jobs(
     service: &PandaService,
     call: &Call,
     task: &PartedTask,

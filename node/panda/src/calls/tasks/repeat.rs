@@ -1,7 +1,7 @@
 //! A submission whose name the user has given to a task before: it may retry that task, or add files to it.
 
 use crate::calls::tasks::growth;
-use crate::calls::tasks::retry::{SPLIT, rerun};
+use crate::calls::tasks::retry::{SPLIT, retry_jobs};
 use crate::calls::tasks::{WRONG_STATE, refused};
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::check;
@@ -73,10 +73,10 @@ pub async fn known(service: &PandaService, call: &Call, task: &ClientTask, asked
     }
     let files = growth::add_files(service, call, task, params.clone(), asked.clone()).await?;
     if files == 0 {
-        return Ok(accepted(id, rerun(service, call, task, &old, params).await?, 0, &warning));
+        return Ok(accepted(id, retry_jobs(service, call, task, &old, params).await?, 0, &warning));
     }
     // The task has its new parameters by now.
-    match rerun(service, call, task, &old, old.clone()).await {
+    match retry_jobs(service, call, task, &old, old.clone()).await {
         Err(Refusal { data, .. }) if data == WRONG_STATE => Ok(accepted(id, 0, files, &warning)),
         jobs => Ok(accepted(id, jobs?, files, &warning)),
     }

@@ -110,7 +110,7 @@ async fn retry_with(service: &PandaService, call: &Call, mut new: Params) -> Rep
         if let Some(jobs) = Box::pin(resplit::retry(service, call, &task, &params, &limits)).await? {
             return Ok(said(jobs));
         }
-        let mut done = said(rerun(service, call, &task, &old, params).await?);
+        let mut done = said(retry_jobs(service, call, &task, &old, params).await?);
         done.message += ". They keep their files, because none exceeds the new limit and a retry does not join jobs";
         return Ok(done);
     }
@@ -123,7 +123,7 @@ async fn retry_with(service: &PandaService, call: &Call, mut new: Params) -> Rep
         // It has paused itself, and `pbook` has no other command that goes on, or changes the parameters.
         let old = task.params(service).await?;
         let params = old.clone().into_iter().chain(new).collect();
-        let jobs = rerun(service, call, &task, &old, params).await?;
+        let jobs = retry_jobs(service, call, &task, &old, params).await?;
         let held = act(service, call, task.selected(), &["throttled"], Action::Release(v1::Release::default())).await?;
         return Ok(said(if jobs > 0 { jobs } else { held }));
     }
@@ -139,7 +139,7 @@ async fn retry_with(service: &PandaService, call: &Call, mut new: Params) -> Rep
     let old = task.params(service).await?;
     let mut params = old.clone();
     params.extend(new);
-    rerun(service, call, &task, &old, params).await.map(said)
+    retry_jobs(service, call, &task, &old, params).await.map(said)
 }
 
 async fn amend_and_retry(
@@ -163,7 +163,7 @@ async fn amend_and_retry(
 
 /// Reruns the unfinished jobs of an ended task, and merges what is not merged. This and later retries use these
 /// parameters. Returns the number of the jobs.
-pub async fn rerun(
+pub async fn retry_jobs(
     service: &PandaService,
     call: &Call,
     task: &ClientTask,
@@ -176,7 +176,7 @@ pub async fn rerun(
     let continues =
         task.follows() || task.has_paused_itself() || is_fed && task.progress(service).await?.status != "done";
     let jobs =
-        task.rerun(service, call, old, params, |params| amend_and_retry(service, call, task, old, params)).await?;
+        task.retry_jobs(service, call, old, params, |params| amend_and_retry(service, call, task, old, params)).await?;
     match jobs {
         0 if !continues => Err(refused(
             WRONG_STATE,

@@ -7,7 +7,7 @@ use crate::base::limits::ATTEMPTS_MAX;
 use crate::leader::admission::check::{self, invalid};
 use crate::leader::admission::extension::split_list;
 use crate::leader::admission::{Facts, Rejection, unknown};
-use crate::leader::rerun::RerunCall;
+use crate::leader::retry::RetryCall;
 use crate::leader::rights::start::{Start, Way, max_priority};
 use crate::meta::MetaView;
 use crate::records::command::{Amend, Revision, StepChange};
@@ -30,7 +30,7 @@ pub(super) fn plan_amend(
     task: &TaskSummary,
     request: &v1::UpdateTaskRequest,
     facts: Facts<'_>,
-) -> Result<(RerunCall, Amend), Fault> {
+) -> Result<(RetryCall, Amend), Fault> {
     let v1::UpdateTaskRequest { attempts, ends_watch, .. } = *request;
     if attempts > ATTEMPTS_MAX || attempts > 0 && !request.retry {
         return Err(invalid(format!(
@@ -49,7 +49,7 @@ pub(super) fn plan_amend(
         ..Amend::default()
     };
     let actor = check::name("actor", facts.who.name_or(&request.actor))?.to_owned();
-    let mut call = RerunCall { task: TaskId(task.id).seq(), attempts, actor, ..RerunCall::default() };
+    let mut call = RetryCall { task: TaskId(task.id).seq(), attempts, actor, ..RetryCall::default() };
     if request.retry {
         call.states = retry::states(request.finished).collect();
         call.stale = true;

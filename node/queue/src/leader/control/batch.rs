@@ -3,11 +3,11 @@
 use super::retry::has_job_limits;
 use super::{Account, Skipped, Tally};
 use crate::base::limits::COMMAND_JOBS_MAX;
-use crate::leader::rerun::{RerunCall, RerunReply, Storage, Window};
+use crate::leader::retry::{RetryCall, RetryReply, Storage, Window};
 use crate::leader::rights::Principal;
 use crate::leader::rights::start::{Start, Way};
 use crate::meta::MetaView;
-use crate::records::command::{Rerun, ResultStatus};
+use crate::records::command::{ResultStatus, RetryCommand};
 use crate::records::ended::EndedTask;
 use crate::records::job::EndedJob;
 use crate::{ArchivedTask, Command, Fault};
@@ -25,10 +25,10 @@ pub struct RetryBatch {
     shard: ShardId,
     who: Principal,
     meta: Arc<MetaView>,
-    call: RerunCall,
-    tasks: Vec<Rerun>,
+    call: RetryCall,
+    tasks: Vec<RetryCommand>,
     /// For each of them: its reply, and whether it is another user's.
-    replies: Vec<(RerunReply, bool)>,
+    replies: Vec<(RetryReply, bool)>,
     bytes: usize,
     tally: Tally,
     /// What must be counted towards users' limits before the command is proposed.
@@ -36,7 +36,7 @@ pub struct RetryBatch {
 }
 
 impl RetryBatch {
-    pub fn new(shard: ShardId, who: Principal, meta: Arc<MetaView>, call: RerunCall) -> Self {
+    pub fn new(shard: ShardId, who: Principal, meta: Arc<MetaView>, call: RetryCall) -> Self {
         let (tasks, replies, bytes, tally, charges) = Default::default();
         RetryBatch { shard, who, meta, call, tasks, replies, bytes, tally, charges }
     }
@@ -65,19 +65,19 @@ impl RetryBatch {
             self.tally.deny(fault, count, example);
             return Ok(true);
         }
-        let (reply, rerun) = task.plan(&self.call, None, window, storage)?;
+        let (reply, retry) = task.plan(&self.call, None, window, storage)?;
         if reply.next.is_some() {
             return Ok(false);
         }
-        let Some(rerun) = rerun else {
-            self.tally.add_rerun(self.shard, reply);
+        let Some(retry) = retry else {
+            self.tally.add_retry(self.shard, reply);
             return Ok(true);
         };
         if has_job_limits(&self.who, (&class.owner, &class.group), &self.meta) {
-            *self.charges.entry((class.owner.clone(), class.group.clone())).or_default() += rerun.jobs.len() as u32;
+            *self.charges.entry((class.owner.clone(), class.group.clone())).or_default() += retry.jobs.len() as u32;
         }
-        self.bytes += rerun.encoded_len();
-        self.tasks.push(rerun);
+        self.bytes += retry.encoded_len();
+        self.tasks.push(retry);
         self.replies.push((reply, class.owner != self.who.user));
         Ok(true)
     }
@@ -92,7 +92,7 @@ impl RetryBatch {
 
     pub fn take_command(&mut self) -> Option<Command> {
         let tasks = std::mem::take(&mut self.tasks);
-        (!tasks.is_empty()).then_some(Command::RerunAll { not_before_ms: self.call.ended_ms.end, tasks })
+        (!tasks.is_empty()).then_some(Command::RetryAll { not_before_ms: self.call.ended_ms.end, tasks })
     }
 
     /// Takes the reply to the command.
@@ -104,7 +104,7 @@ impl RetryBatch {
                 self.tally.refuse(reason, jobs.len() as u64, self.shard.id(jobs[0]));
             }
             self.tally.foreign += if is_foreign { reply.jobs.len() as u64 } else { 0 };
-            self.tally.add_rerun(self.shard, reply);
+            self.tally.add_retry(self.shard, reply);
         }
         self.tally
     }

@@ -3,7 +3,7 @@
 use super::act::check_selector;
 use super::{Skipped, Tally};
 use crate::leader::admission::check::{self, invalid};
-use crate::leader::rerun::{RerunCall, Window};
+use crate::leader::retry::{RetryCall, Window};
 use crate::leader::rights::Principal;
 use crate::records::ended::EndedTask;
 use crate::records::job::EndedJob;
@@ -18,7 +18,7 @@ pub fn check_request(
     request: v1::ActRequest,
     v1::Delete { force }: v1::Delete,
     who: &Principal,
-) -> Result<(v1::Selector, RerunCall), Fault> {
+) -> Result<(v1::Selector, RetryCall), Fault> {
     let v1::ActRequest { selector, dry_run, actor, .. } = request;
     let selector = check_selector(selector)?;
     let mut states = Vec::new();
@@ -36,7 +36,7 @@ pub fn check_request(
     }
     let (error, ended_ms) = (selector.error, selector.ended_ms());
     let actor = check::name("actor", who.name_or(&actor))?.into();
-    let call = RerunCall { states, error, ended_ms, actor, dry_run, overrides_history: force, ..RerunCall::default() };
+    let call = RetryCall { states, error, ended_ms, actor, dry_run, overrides_history: force, ..RetryCall::default() };
     Ok((selector, call))
 }
 
@@ -54,7 +54,7 @@ pub struct Whole {
 pub struct DeleteBatch {
     shard: ShardId,
     who: Principal,
-    call: RerunCall,
+    call: RetryCall,
     round: u64,
     tasks: Vec<Deletion>,
     /// Tasks that others wait for, or whose outputs they read, or whose notifications are still to be sent.
@@ -67,7 +67,7 @@ pub struct DeleteBatch {
 }
 
 impl DeleteBatch {
-    pub fn new(shard: ShardId, who: Principal, call: RerunCall, round: u64) -> Self {
+    pub fn new(shard: ShardId, who: Principal, call: RetryCall, round: u64) -> Self {
         let (tasks, needed, tally, outputs) = Default::default();
         DeleteBatch { shard, who, call, round, tasks, needed, history_before_ms: u64::MAX, tally, outputs }
     }

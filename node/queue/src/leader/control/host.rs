@@ -2,7 +2,7 @@
 
 use super::{Ownership, TaskSummary};
 use crate::Fault;
-use crate::leader::rerun::{Amendment, RerunCall, RerunReply, StepPriorities};
+use crate::leader::retry::{Amendment, RetryCall, RetryReply, StepPriorities};
 use crate::leader::rights::Principal;
 use crate::meta::MetaView;
 use moso_proto::ShardId;
@@ -44,12 +44,12 @@ pub trait Host {
 
     /// Has a shard's leader [plan](crate::ArchivedTask::plan) and commit a rerun. Also returns whether an earlier
     /// attempt of this call may have taken effect.
-    async fn rerun(
+    async fn send_retry(
         &self,
         shard: ShardId,
-        call: RerunCall,
+        call: RetryCall,
         amendment: Option<Amendment>,
-    ) -> Result<(RerunReply, bool), Fault>;
+    ) -> Result<(RetryReply, bool), Fault>;
 
     /// Lets the tasks that read this workflow's outputs continue. The shards' leaders make up for a failure.
     async fn resume_downstream(&self, task: u64);

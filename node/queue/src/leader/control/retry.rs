@@ -4,7 +4,7 @@ use super::act::{Act, check_attempts, check_selector};
 use super::{Ownership, Skipped, StepSummary, TaskSummary};
 use crate::Fault;
 use crate::leader::admission::check::{self, invalid};
-use crate::leader::rerun::{Amendment, Force, RerunCall};
+use crate::leader::retry::{Amendment, Force, RetryCall};
 use crate::leader::rights::Principal;
 use crate::meta::MetaView;
 use crate::records::command::{Action, Amend};
@@ -19,7 +19,7 @@ pub struct Retry {
     pub act: Act,
     pub live: LiveJobs,
     /// What happens to the ended jobs of each selected task.
-    pub call: RerunCall,
+    pub call: RetryCall,
 }
 
 /// The selected jobs that a retry affects although they have not ended.
@@ -56,7 +56,7 @@ impl Retry {
             0 => LiveJobs::None,
             _ => LiveJobs::All,
         };
-        let call = RerunCall {
+        let call = RetryCall {
             states: states(finished).filter(is_selected).collect(),
             stale: any_state,
             error: selector.error,
@@ -64,7 +64,7 @@ impl Retry {
             attempts,
             actor: actor.into(),
             dry_run,
-            ..RerunCall::default()
+            ..RetryCall::default()
         };
         Ok(Retry { act: Act { action: Action::Retry(attempts), selector, actor: actor.into(), dry_run }, live, call })
     }
@@ -158,7 +158,7 @@ impl Selections {
 #[derive(Clone, Debug)]
 pub(super) struct StepRetry {
     pub role: Role,
-    pub call: RerunCall,
+    pub call: RetryCall,
     pub amendment: Option<Amendment>,
     /// The number of jobs to report if the call is denied.
     pub jobs: u64,
@@ -185,7 +185,7 @@ pub(super) enum Decision {
 /// is afterwards.
 pub(super) fn plan_retry(
     selection: &Selection,
-    call: &RerunCall,
+    call: &RetryCall,
     amend: Option<&Amend>,
     who: &Principal,
 ) -> Result<Decision, Fault> {
@@ -193,7 +193,7 @@ pub(super) fn plan_retry(
         Selection::Task(task) => (plan_task(task, call, amend), 1),
         // Named jobs are treated like work in every step, so they run again even if they have finished.
         Selection::Jobs { step, jobs, .. } => {
-            let (call, jobs) = (RerunCall { task: *step, jobs: jobs.clone(), ..call.clone() }, jobs.len() as u64);
+            let (call, jobs) = (RetryCall { task: *step, jobs: jobs.clone(), ..call.clone() }, jobs.len() as u64);
             let steps = vec![StepRetry { role: Role::Work, call, amendment: None, jobs }];
             (RetryPlan { steps, ..RetryPlan::default() }, jobs)
         }
@@ -216,7 +216,7 @@ pub(super) fn plan_retry(
     }
 }
 
-fn plan_task(task: &TaskSummary, call: &RerunCall, amend: Option<&Amend>) -> RetryPlan {
+fn plan_task(task: &TaskSummary, call: &RetryCall, amend: Option<&Amend>) -> RetryPlan {
     let changes = amend.map_or(&[][..], |amend| &amend.steps);
     let rebuilds = changes.iter().any(|change| change.again);
     let mut steps = Vec::new();
@@ -234,7 +234,7 @@ fn plan_task(task: &TaskSummary, call: &RerunCall, amend: Option<&Amend>) -> Ret
     let continues = amend.is_some() && (!is_done || task.has_parent || task.is_workflow && has_changes);
     let fallback = amend.filter(|_| continues && !rebuilds).map(|amend| StepRetry {
         role: Role::Work,
-        call: RerunCall { task: TaskId(task.id).seq(), ended_ms: 0..0, ..call.clone() },
+        call: RetryCall { task: TaskId(task.id).seq(), ended_ms: 0..0, ..call.clone() },
         amendment: Some(Amendment { amend: amend.clone(), force: Force::Always }),
         // A workflow that is reopened counts as one job.
         jobs: (task.is_workflow && task.has_ended && !task.has_succeeded).into(),
@@ -243,9 +243,9 @@ fn plan_task(task: &TaskSummary, call: &RerunCall, amend: Option<&Amend>) -> Ret
     RetryPlan { steps, continues, fallback, may_remake }
 }
 
-fn plan_step(step: &StepSummary, call: &RerunCall, amend: Option<&Amend>, is_rebuilt: bool) -> StepRetry {
+fn plan_step(step: &StepSummary, call: &RetryCall, amend: Option<&Amend>, is_rebuilt: bool) -> StepRetry {
     let jobs = step.jobs_in(&call.states);
-    let mut call = RerunCall { task: step.seq, ..call.clone() };
+    let mut call = RetryCall { task: step.seq, ..call.clone() };
     // Finished jobs of the other steps run again only if they are stale.
     if step.role != Role::Work {
         call.states.retain(|state| *state != JobState::Finished);
@@ -261,9 +261,9 @@ fn plan_step(step: &StepSummary, call: &RerunCall, amend: Option<&Amend>, is_reb
 }
 
 /// Reruns the merge jobs that `call` has made stale, whatever its conditions were.
-pub(super) fn plan_merge(task: &TaskSummary, call: &RerunCall, amend: Option<&Amend>) -> Option<StepRetry> {
+pub(super) fn plan_merge(task: &TaskSummary, call: &RetryCall, amend: Option<&Amend>) -> Option<StepRetry> {
     let (attempts, actor) = (call.attempts, call.actor.clone());
-    let call = RerunCall { stale: true, ended_ms: 0..u64::MAX, attempts, actor, ..RerunCall::default() };
+    let call = RetryCall { stale: true, ended_ms: 0..u64::MAX, attempts, actor, ..RetryCall::default() };
     Some(plan_step(task.step(Role::Merge)?, &call, amend, false))
 }
 

@@ -1,7 +1,7 @@
 //! Counts what a request has changed, and why it left other jobs alone.
 
 use crate::Fault;
-use crate::leader::rerun::{NoRedo, RerunReply};
+use crate::leader::retry::{NoRemake, RetryReply};
 use crate::leader::rights::Principal;
 use crate::records::command::{ActRefusal, ActRefusals};
 use moso_proto::{ShardId, v1};
@@ -25,7 +25,7 @@ pub enum Skipped {
     Finished,
     DependencyFailed,
     BodyDeleted,
-    CannotRedo(NoRedo),
+    CannotRemake(NoRemake),
     Refused(ActRefusal),
     /// The caller may change the job, but it may not start. This has the message of that check.
     Denied(String),
@@ -47,7 +47,7 @@ impl Skipped {
             Skipped::Finished => Cause::Finished,
             Skipped::DependencyFailed => Cause::DependencyFailed,
             Skipped::BodyDeleted => Cause::BodyDeleted,
-            Skipped::CannotRedo(_) => Cause::CannotRedo,
+            Skipped::CannotRemake(_) => Cause::CannotRemake,
             Skipped::Refused(ActRefusal::Leased) => Cause::Leased,
             Skipped::Refused(ActRefusal::NotHeld) => Cause::NotHeld,
             Skipped::Refused(ActRefusal::Same) => Cause::Same,
@@ -71,7 +71,7 @@ impl Skipped {
                 "a job that it depends on has failed: retry that job, and this one will be retried too"
             }
             Skipped::BodyDeleted => "its command is no longer stored: submit it again",
-            Skipped::CannotRedo(reason) => reason.text(),
+            Skipped::CannotRemake(reason) => reason.text(),
             Skipped::Refused(ActRefusal::Ended) => "it has ended",
             Skipped::Refused(ActRefusal::Leased) => "it is leased to a worker",
             Skipped::Refused(ActRefusal::NotHeld) => {
@@ -172,12 +172,12 @@ impl Tally {
         }
     }
 
-    pub(crate) fn add_rerun(&mut self, shard: ShardId, reply: RerunReply) {
+    pub(crate) fn add_retry(&mut self, shard: ShardId, reply: RetryReply) {
         self.list_retried(reply.jobs.iter().map(|&seq| shard.id(seq)));
         self.count_changed(reply.jobs.len() as u64);
         self.matched += reply.jobs.len() as u64;
         let skipped = [(Skipped::DependencyFailed, reply.blocked), (Skipped::BodyDeleted, Vec::from_iter(reply.gone))];
-        let finished = reply.refused.map(|(reason, jobs)| (Skipped::CannotRedo(reason), jobs));
+        let finished = reply.refused.map(|(reason, jobs)| (Skipped::CannotRemake(reason), jobs));
         for (reason, jobs) in skipped.into_iter().chain(finished) {
             if let Some(&example) = jobs.first() {
                 self.matched += jobs.len() as u64;

@@ -8,9 +8,9 @@ mod tests;
 
 use crate::dispatch::usage::Usage;
 use crate::meta::MetaView;
-use crate::records::command::{Amend, Rerun, Update};
+use crate::records::command::{Amend, RetryCommand, Update};
 use crate::records::ended::EndedTask;
-use crate::records::redo::Remade;
+use crate::records::remake::Remade;
 use crate::records::rows;
 use crate::records::workflow::{Outputs, Reopened, Steps};
 use crate::{ClassKey, Machine, Task};
@@ -149,7 +149,7 @@ pub fn outputs<E>(
 
 /// The command that lets a downstream task, live or ended, read on after its parent was reopened. Returns `None` if it
 /// cannot miss anything, or must not continue. `round`: [`Machine::rounds`] before the record was read.
-pub fn resume(record: EndedTask, parent_now: Outputs, round: u64, meta: &MetaView) -> Option<Rerun> {
+pub fn resume(record: EndedTask, parent_now: Outputs, round: u64, meta: &MetaView) -> Option<RetryCommand> {
     let steps = record.steps()?;
     let seen = steps.workflow.parent.as_ref()?.seen;
     let may_miss_outputs = match seen.succeeded {
@@ -167,7 +167,7 @@ pub fn resume(record: EndedTask, parent_now: Outputs, round: u64, meta: &MetaVie
     let (task, has_ended) = (steps.work.seq, steps.has_ended());
     let ended = has_ended.then(|| Box::new((record, Bytes::new())));
     let amend = Some(Box::new(Amend { follows_on: true, ..Amend::default() }));
-    Some(Rerun { round, task, ended, actor: "moso".into(), amend, ..Rerun::default() })
+    Some(RetryCommand { round, task, ended, actor: "moso".into(), amend, ..RetryCommand::default() })
 }
 
 /// The command that marks the jobs of a downstream task as stale. Returns `None` if none of them reads the `remade`
@@ -175,7 +175,7 @@ pub fn resume(record: EndedTask, parent_now: Outputs, round: u64, meta: &MetaVie
 pub fn mark_stale(record: &EndedTask, remade: Remade, round: u64) -> Option<Update> {
     let steps = record.steps()?;
     let readers = steps.workflow.parent.as_ref()?.batches.readers(&remade.outputs, steps.work.jobs);
-    if readers.is_empty() || steps.work.redo().is_some_and(|redo| redo.parent_round == remade.round) {
+    if readers.is_empty() || steps.work.remake().is_some_and(|remake| remake.parent_round == remade.round) {
         return None;
     }
     let ended = steps.has_ended().then(|| {

@@ -115,12 +115,12 @@ fn a_task_that_saw_an_earlier_end_is_resumed() {
     let (meta, mut machine) = (&MetaView::default(), shard(seen(1, Some(true)), true));
     assert_eq!(due_in(&machine), Due::default());
     assert!(resume(record(&machine), seen(1, Some(true)), 0, meta).is_none());
-    let rerun = resume(record(&machine), seen(1, None), 0, meta).unwrap();
-    assert!(rerun.ended.is_none());
-    apply(&mut machine, Command::Rerun(Box::new(rerun)));
+    let retry = resume(record(&machine), seen(1, None), 0, meta).unwrap();
+    assert!(retry.ended.is_none());
+    apply(&mut machine, Command::Retry(Box::new(retry)));
     assert_eq!(due_in(&machine).following.len(), 1);
-    let rerun = resume(ended(JobState::Finished), seen(2, Some(true)), 4, meta).unwrap();
-    assert_eq!((rerun.ended.is_some(), rerun.round), (true, 4));
+    let retry = resume(ended(JobState::Finished), seen(2, Some(true)), 4, meta).unwrap();
+    assert_eq!((retry.ended.is_some(), retry.round), (true, 4));
 }
 
 #[test]
@@ -134,8 +134,8 @@ fn a_task_that_failed_only_for_lack_of_outputs_is_resumed() {
     set_back.workflow.as_mut().unwrap().workflow.parent.as_mut().unwrap().is_set_back = true;
     assert!(resume(set_back, seen(0, None), machine.rounds(), meta).is_none());
 
-    let rerun = resume(failed, seen(0, None), machine.rounds(), meta).unwrap();
-    apply(&mut machine, Command::Rerun(Box::new(rerun)));
+    let retry = resume(failed, seen(0, None), machine.rounds(), meta).unwrap();
+    apply(&mut machine, Command::Retry(Box::new(retry)));
     report(&mut machine, seen(2, None));
     assert_eq!(machine.task(TASK).unwrap().jobs, 2);
     assert_eq!(due_in(&machine).reopened.len(), 1, "its own downstream tasks are next");
@@ -144,10 +144,10 @@ fn a_task_that_failed_only_for_lack_of_outputs_is_resumed() {
 #[test]
 fn resuming_undoes_an_earlier_end_that_was_still_being_committed() {
     let mut machine = shard(seen(1, None), false);
-    let rerun = resume(record(&machine), seen(1, None), machine.rounds(), &MetaView::default()).unwrap();
+    let retry = resume(record(&machine), seen(1, None), machine.rounds(), &MetaView::default()).unwrap();
     report(&mut machine, seen(1, Some(true)));
     assert!(due_in(&machine).following.is_empty());
-    apply(&mut machine, Command::Rerun(Box::new(rerun)));
+    apply(&mut machine, Command::Retry(Box::new(retry)));
     assert_eq!(due_in(&machine).following[0].seen, seen(1, None));
 }
 
@@ -158,8 +158,8 @@ fn an_end_that_was_read_before_the_task_was_resumed_is_ignored() {
         Command::Update(due_in(machine).following[0].update(Some(seen(jobs, Some(true)))).unwrap().into())
     };
     let late = end(&machine, 1);
-    let rerun = resume(record(&machine), seen(1, None), machine.rounds(), &MetaView::default()).unwrap();
-    apply(&mut machine, Command::Rerun(Box::new(rerun)));
+    let retry = resume(record(&machine), seen(1, None), machine.rounds(), &MetaView::default()).unwrap();
+    apply(&mut machine, Command::Retry(Box::new(retry)));
     apply(&mut machine, late);
     let current = end(&machine, 2);
     apply(&mut machine, current);
@@ -188,8 +188,8 @@ fn kill_and_retry(machine: &mut Machine) -> Effects {
     let kill = Command::Act { action: Action::Kill(9), targets: vec![Target::Whole(TASK)], actor: "".into() };
     let (_, _, record) = apply(machine, kill).ended_tasks.remove(0);
     let (round, ended) = (machine.rounds(), Some(Box::new((EndedTask::decode(TASK, record).unwrap(), Bytes::new()))));
-    let rerun = Rerun { round, task: TASK, ended, ..Rerun::default() };
-    apply(machine, Command::Rerun(Box::new(rerun)))
+    let retry = RetryCommand { round, task: TASK, ended, ..RetryCommand::default() };
+    apply(machine, Command::Retry(Box::new(retry)))
 }
 
 #[test]

@@ -2,9 +2,9 @@
 
 use super::locate;
 use crate::Fault;
-use crate::leader::rerun::{RerunCall, RerunReply};
+use crate::leader::retry::{RetryCall, RetryReply};
 use crate::records::command::Update;
-use crate::records::redo::Remade;
+use crate::records::remake::Remade;
 use crate::records::workflow::{Outputs, Reopened};
 use moso_proto::ShardId;
 
@@ -23,14 +23,14 @@ pub trait Leaders {
 
     async fn record(&self, shard: u16, update: Update) -> Result<(), Fault>;
 
-    async fn rerun_stale(&self, shard: u16, call: RerunCall) -> Result<RerunReply, Fault>;
+    async fn retry_stale(&self, shard: u16, call: RetryCall) -> Result<RetryReply, Fault>;
 }
 
 /// Reruns the stale jobs of the task or step with this ID, if they are due.
 pub async fn remake(leaders: &impl Leaders, step: u64) -> Result<(), Fault> {
     let ((shard, step), mut next) = (locate(step), Some(0));
     while let Some(from) = next {
-        next = leaders.rerun_stale(shard, RerunCall { from, ..RerunCall::remake(step) }).await?.next;
+        next = leaders.retry_stale(shard, RetryCall { from, ..RetryCall::remake(step) }).await?.next;
     }
     Ok(())
 }

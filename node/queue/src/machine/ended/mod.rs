@@ -1,4 +1,4 @@
 //! The commands that change ended jobs. A leader prepares them from the archive, and each advances the round.
 
-mod rerun;
 mod retention;
+mod retry;

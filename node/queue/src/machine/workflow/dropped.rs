@@ -12,8 +12,8 @@ impl Machine {
     pub(crate) fn drop_jobs(&mut self, work: u64, jobs: Dropped, effects: &mut Effects) {
         self.end_rest(work, JobState::Closed, 0, effects);
         let Some(plan) = self.tasks.edit(work).and_then(|work| work.plan.as_mut()) else { return };
-        if let Some(redo) = &mut plan.progress.redo {
-            jobs.iter().for_each(|range| _ = redo.stale.remove(range));
+        if let Some(remake) = &mut plan.progress.remake {
+            jobs.iter().for_each(|range| _ = remake.stale.remove(range));
         }
         plan.progress.dropped = (jobs != Dropped::default()).then(|| Box::new(jobs));
         self.resume_workflow(work);

@@ -6,7 +6,7 @@ mod dropped;
 mod end;
 mod feed;
 mod groups;
-mod redo;
+mod remake;
 mod revise;
 mod slices;
 mod submit;

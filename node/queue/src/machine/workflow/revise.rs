@@ -3,14 +3,14 @@
 //! A stale job that has a lease is asked to stop, and whatever it reports leads to another attempt. One that has ended is
 //! *owed*: its task stays live until the leader has read its record and rerun it.
 
-use super::redo::NO_SESSION;
+use super::remake::NO_SESSION;
 use crate::machine::Machine;
 use crate::records::command::{Amend, Outcome, Revision};
 use crate::records::effect::Effects;
 use crate::records::job::{Job, Reason, Report};
 use crate::records::plan::{Plan, Stage};
 use crate::records::ranges::Ranges;
-use crate::records::redo::Revised;
+use crate::records::remake::Revised;
 use crate::records::task::Task;
 use moso_proto::JobState;
 use moso_proto::step::Role;
@@ -30,7 +30,7 @@ impl Machine {
         }
         if revision.has_new_code {
             // A job that was leased in this millisecond has the previous version, unless it is restarted below.
-            let restarts = self.steps(work).is_some_and(|steps| steps.can_redo());
+            let restarts = self.steps(work).is_some_and(|steps| steps.can_remake());
             let keeps_old = |job: &Job| job.leased_ms == self.now_ms && (!restarts || job.state == JobState::Running);
             let changed_ms = self.now_ms.saturating_add(self.jobs_of(work).any(keeps_old).into());
             self.revised_mut(work).changed_ms.push(changed_ms);
@@ -38,7 +38,7 @@ impl Machine {
         let Some(steps) = self.steps(work) else { return };
         let is_rebuilt = amend.steps.iter().any(|change| change.again && change.role() == Role::Build);
         let build = steps.build.filter(|build| is_rebuilt && build.is_live()).map(|build| (build.seq, build.jobs));
-        let (can_redo, merge) = (steps.can_redo(), steps.merge.map(|merge| (merge.seq, merge.jobs)));
+        let (can_remake, merge) = (steps.can_remake(), steps.merge.map(|merge| (merge.seq, merge.jobs)));
         let readers = Vec::from_iter([work].into_iter().chain(merge.map(|(merge, _)| merge)));
         if let Some((build, jobs)) = build {
             self.outdate(build, &(jobs - 1..jobs).into(), effects);
@@ -46,7 +46,7 @@ impl Machine {
         }
         self.outdate(work, &amend.outdated, effects);
         // Otherwise a job that finishes before it is stopped would be stale for ever.
-        if !can_redo {
+        if !can_remake {
             return;
         }
         for step in readers.into_iter().filter(|_| revision.has_new_code) {
@@ -101,8 +101,8 @@ impl Machine {
         }
         self.mark_stale(seq, &positions);
         let step = &self.tasks[&seq];
-        let may_run = step.role == Some(Role::Build) || self.live_steps(seq).can_redo();
-        let owed = step.redo().filter(|_| may_run).map(|redo| redo.stale.clone()).unwrap_or_default();
+        let may_run = step.role == Some(Role::Build) || self.live_steps(seq).can_remake();
+        let owed = step.remake().filter(|_| may_run).map(|remake| remake.stale.clone()).unwrap_or_default();
         self.revised_mut(seq).owed = owed;
         for job in self.jobs_of(seq).filter(|job| self.tasks[&seq].owes(job.seq)) {
             self.signal(job.seq, false, effects);
@@ -126,7 +126,7 @@ impl Machine {
     pub(super) fn make_fresh(&mut self, step: u64, job: u64) {
         let Some(step) = self.tasks.edit_if(step, |step| step.is_stale(job)) else { return };
         let (seq, at) = (step.seq, step.position(job).expect("the job is the step's"));
-        step.redo_mut().stale.remove(at..at + 1);
+        step.remake_mut().stale.remove(at..at + 1);
         if step.owes(job) {
             self.revised_mut(seq).owed.remove(at..at + 1);
             self.touch(seq);

@@ -9,7 +9,7 @@ mod results;
 
 use self::actions::{get_target, put_target};
 use self::results::{get_result, put_result};
-use super::{Action, Command, Extend, Rerun, Submit, SubmitWorkflow};
+use super::{Action, Command, Extend, RetryCommand, Submit, SubmitWorkflow};
 use crate::base::codec::{Get, Put, decode_value, encode_value, get_list, put_list};
 use crate::base::error::Error;
 use crate::base::tagged;
@@ -30,7 +30,7 @@ const TIME_OUT: u8 = 7;
 const ACT: u8 = 8;
 const PRUNE: u8 = 9;
 const UNHELD: u8 = 10;
-const RERUN: u8 = 11;
+const RETRY: u8 = 11;
 const LEVEL: u8 = 12;
 /// A lease by a worker of another queue. That queue's number is the first field.
 const LEASE_AT: u8 = 14;
@@ -44,8 +44,8 @@ const CHUNK: u8 = 20;
 const PROGRESS: u8 = 23;
 const SCHEDULE: u8 = 30;
 /// A rerun that remakes outputs. Their numbers are the first field.
-const REDO: u8 = 31;
-const RERUN_ALL: u8 = 32;
+const REMAKE: u8 = 31;
+const RETRY_ALL: u8 = 32;
 const RETENTION: u8 = 33;
 /// A whole submission follows.
 const UNLESS_WAITING: u8 = 34;
@@ -111,9 +111,9 @@ impl Command {
                 out.put_u8(PRUNE);
                 out.put_u64(*below_ms);
             }
-            Command::Rerun(rerun) => {
-                out.put_u8(if rerun.outputs.is_empty() { RERUN } else { REDO });
-                rerun.encode(out);
+            Command::Retry(retry) => {
+                out.put_u8(if retry.outputs.is_empty() { RETRY } else { REMAKE });
+                retry.encode(out);
             }
             Command::Extend(extend) => {
                 out.put_u8(EXTEND);
@@ -129,10 +129,10 @@ impl Command {
                 out.put_u32(*level);
             }
             Command::SubmitWorkflow(submit) => submit.encode(out),
-            Command::RerunAll { not_before_ms, tasks } => {
-                out.put_u8(RERUN_ALL);
+            Command::RetryAll { not_before_ms, tasks } => {
+                out.put_u8(RETRY_ALL);
                 out.put_u64(*not_before_ms);
-                put_list(out, tasks, |out, rerun| changes::put_record(out, |record| rerun.encode(record)));
+                put_list(out, tasks, |out, retry| changes::put_record(out, |record| retry.encode(record)));
             }
             Command::Retention(command) => put_value(out, RETENTION, command),
             Command::SubmitUnlessWaiting(submit) => {
@@ -178,15 +178,16 @@ impl Command {
                 Command::Act { action, targets, actor: get.str()? }
             }
             PRUNE => Command::Prune { below_ms: get.u64()? },
-            RERUN => Command::Rerun(Box::new(Rerun::decode(&mut get)?)),
-            REDO => Command::Rerun(Box::new(Rerun::decode_with_outputs(&mut get)?)),
+            RETRY => Command::Retry(Box::new(RetryCommand::decode(&mut get)?)),
+            REMAKE => Command::Retry(Box::new(RetryCommand::decode_with_outputs(&mut get)?)),
             EXTEND => Command::Extend(Box::new(Extend::decode(&mut get)?)),
             PLAN => Command::Plan { task: get.u64()?, step: Step::decode(&mut get)? },
             LEVEL => Command::Level(get.u32()?),
             SUBMIT_WORKFLOW => Command::SubmitWorkflow(Box::new(SubmitWorkflow::decode(&mut get)?)),
-            RERUN_ALL => {
-                Command::RerunAll { not_before_ms: get.u64()?, tasks: get_list(&mut get, 4, Rerun::decode_nested)? }
-            }
+            RETRY_ALL => Command::RetryAll {
+                not_before_ms: get.u64()?,
+                tasks: get_list(&mut get, 4, RetryCommand::decode_nested)?,
+            },
             RETENTION => Command::Retention(decode_value(&get.bytes()?, "command")?),
             UNLESS_WAITING => Command::SubmitUnlessWaiting(Box::new(get_submit(get.u8()?, &mut get)?)),
             PROGRESS => Command::Progress(decode_value(&get.bytes()?, "command")?),

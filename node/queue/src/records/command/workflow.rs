@@ -9,7 +9,7 @@ use crate::records::notice::Notices;
 use crate::records::plan::InputSizes;
 use crate::records::plan::feed::Fed;
 use crate::records::ranges::Ranges;
-use crate::records::redo::Remade;
+use crate::records::remake::Remade;
 use crate::records::rows::PendingOutputs;
 use crate::records::setting::TaskSetting;
 use crate::records::workflow::groups::Grouped;
@@ -211,7 +211,7 @@ impl StepChange {
     }
 }
 
-/// Records the result of work that a leader has done outside the log. `round` is as in [`Rerun`](super::Rerun).
+/// Records the result of work that a leader has done outside the log. `round` is as in [`RetryCommand`](super::RetryCommand).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Update {
     /// A workflow's parent has come this far. `None`: it [was set back](crate::records::workflow::Parent::is_set_back).

@@ -13,8 +13,8 @@ const SIZES: u8 = 0x80;
 /// Bits in the stage that say that the runs of failures and [`TaskProgress::estimate`] follow those.
 const FAILED_IN_A_ROW: u8 = 0x40;
 const ESTIMATE: u8 = 0x20;
-/// Bits in the stage that say that [`TaskProgress::redo`] and [`TaskProgress::slicing`] come last.
-const REDO: u8 = 0x10;
+/// Bits in the stage that say that [`TaskProgress::remake`] and [`TaskProgress::slicing`] come last.
+const REMAKE: u8 = 0x10;
 const SLICING: u8 = 0x08;
 /// Bits in the second byte: [`TaskPolicy::after_any`], and whether [`TaskPolicy::scout_quorum`] follows the number of scouts.
 const AFTER_ANY: u8 = 0x01;
@@ -26,7 +26,7 @@ impl Plan {
         let has_run = self.progress.failed_in_a_row > 0 || self.progress.retried_in_a_row > 0;
         let newer = bit(FAILED_IN_A_ROW, has_run)
             | bit(ESTIMATE, self.progress.estimate.is_some())
-            | bit(REDO, self.progress.redo.is_some())
+            | bit(REMAKE, self.progress.remake.is_some())
             | bit(SLICING, self.progress.slicing.is_some());
         out.put_u8(self.progress.stage as u8 | bit(SIZES, self.has_sizes()) | newer);
         out.put_u8(bit(AFTER_ANY, self.policy.after_any) | bit(SCOUT_QUORUM, self.policy.scout_quorum.is_some()));
@@ -63,8 +63,8 @@ impl Plan {
             out.put_u32(estimate.limit_mib);
             out.put_u8(u8::from(estimate.covers_raised));
         }
-        if let Some(redo) = &self.progress.redo {
-            out.put_bytes(&encode_value(redo));
+        if let Some(remake) = &self.progress.remake {
+            out.put_bytes(&encode_value(remake));
         }
         if let Some(slicing) = &self.progress.slicing {
             out.put_bytes(&encode_value(slicing));
@@ -73,7 +73,7 @@ impl Plan {
 
     pub(super) fn decode(get: &mut Get) -> Result<Plan, Error> {
         let head = get.u8()?;
-        let stage = match head & !(SIZES | FAILED_IN_A_ROW | ESTIMATE | REDO | SLICING) {
+        let stage = match head & !(SIZES | FAILED_IN_A_ROW | ESTIMATE | REMAKE | SLICING) {
             1 => Stage::After,
             2 => Stage::Scouts,
             3 => Stage::Open,
@@ -121,8 +121,8 @@ impl Plan {
             plan.progress.estimate =
                 Some(MemoryEstimate { mib: get.u32()?, limit_mib: get.u32()?, covers_raised: get.bool()? });
         }
-        if head & REDO != 0 {
-            plan.progress.redo = Some(decode_value(&get.bytes()?, "task record")?);
+        if head & REMAKE != 0 {
+            plan.progress.remake = Some(decode_value(&get.bytes()?, "task record")?);
         }
         if head & SLICING != 0 {
             plan.progress.slicing = Some(decode_value(&get.bytes()?, "task record")?);

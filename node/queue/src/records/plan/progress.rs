@@ -5,7 +5,7 @@ use super::feed::Feed;
 use super::waste::CpuUse;
 use crate::base::tagged::tagged_fields;
 use crate::records::near::Near;
-use crate::records::redo::{Redo, Revised};
+use crate::records::remake::{RemakeState, Revised};
 use crate::records::rest_end::RestEnd;
 use crate::records::workflow::slices::Slicing;
 
@@ -27,7 +27,7 @@ pub struct TaskProgress {
     /// Where the jobs of an array prefer to run. Like `ended`, it is only in the task's record.
     pub near: Option<Box<Near>>,
     /// Set once finished jobs of a step, or those whose outputs it reads, have run again.
-    pub redo: Option<Box<Redo>>,
+    pub remake: Option<Box<RemakeState>>,
     /// Set if the jobs of a step read slices instead of batches.
     pub slicing: Option<Box<Slicing>>,
     /// Finished and failed jobs that cannot cause a pause, because they ended before the task was last released.
@@ -59,7 +59,7 @@ tagged_fields!(TaskProgress {
         verdict,
         ended,
         near,
-        redo,
+        remake,
         slicing,
         uncounted
     ],

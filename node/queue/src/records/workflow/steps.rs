@@ -77,7 +77,7 @@ impl<'a> Steps<'a> {
 
     /// Whether the work has read all its input, and as many of its jobs have finished as needed.
     pub(crate) fn has_work_succeeded(&self) -> bool {
-        self.work.jobs > 0 && self.work.has_succeeded() && self.has_all_input() && !self.must_redo(self.work)
+        self.work.jobs > 0 && self.work.has_succeeded() && self.has_all_input() && !self.must_remake(self.work)
     }
 
     fn has_all_input(&self) -> bool {
@@ -93,8 +93,8 @@ impl<'a> Steps<'a> {
     }
 
     /// Whether stale jobs keep a step from succeeding.
-    fn must_redo(&self, step: &Task) -> bool {
-        step.redo().is_some_and(|redo| !redo.stale.is_empty()) && (self.can_redo() || step.revised().is_some())
+    fn must_remake(&self, step: &Task) -> bool {
+        step.remake().is_some_and(|remake| !remake.stale.is_empty()) && (self.can_remake() || step.revised().is_some())
     }
 
     /// Whether the task stays live for stale jobs of this step.
@@ -113,7 +113,7 @@ impl<'a> Steps<'a> {
 
     /// Whether its finished jobs can run again. Files in a catalogue cannot be replaced, and that is where the outputs
     /// of a task with a sealing step, or of a task from PanDA's API, are.
-    pub fn can_redo(&self) -> bool {
+    pub fn can_remake(&self) -> bool {
         self.workflow.registration.is_none() && self.sealing().is_none() && self.workflow.note.is_empty()
     }
 
@@ -196,7 +196,7 @@ impl<'a> Steps<'a> {
     /// Whether all has succeeded but the closing step.
     pub(crate) fn may_close(&self) -> bool {
         let merged =
-            self.unmerged() == 0 && self.merge.is_none_or(|merge| merge.has_succeeded() && !self.must_redo(merge));
+            self.unmerged() == 0 && self.merge.is_none_or(|merge| merge.has_succeeded() && !self.must_remake(merge));
         let is_refused =
             self.workflow.registration.as_ref().is_some_and(|registration| !registration.refused.is_empty());
         let registered = !self.needs_registration() && !is_refused;

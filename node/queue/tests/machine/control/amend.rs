@@ -4,7 +4,7 @@ use moso_proto::Code;
 use moso_proto::level::LEVEL;
 use moso_proto::step::Role::{Build, Merge, Work};
 use moso_proto::v1::{StepChange, UpdateTaskRequest};
-use moso_queue::leader::rerun::Storage;
+use moso_queue::leader::retry::Storage;
 use moso_queue::leader::rights::Principal;
 use moso_queue::records::command::{Action, Command, Target};
 

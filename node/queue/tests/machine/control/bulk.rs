@@ -7,7 +7,7 @@ use moso_proto::{JobStage, JobState};
 use moso_queue::leader::control::batch::RetryBatch;
 use moso_queue::leader::control::delete::DeleteBatch;
 use moso_queue::leader::control::{Host, Skipped, Tally};
-use moso_queue::leader::rerun::{ArchivedTask, RerunCall, Window};
+use moso_queue::leader::retry::{ArchivedTask, RetryCall, Window};
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::select::counts::{self, Backlog, By, Counts};
 use moso_queue::leader::select::{Filter, targets};
@@ -17,9 +17,9 @@ use moso_queue::records::retention::RetentionCommand;
 use moso_queue::{ClassKey, Command, Machine, Reply};
 
 /// Selects the jobs that have ended so far, in one state or in any.
-pub fn call(machine: &Machine, state: Option<JobState>) -> RerunCall {
+pub fn call(machine: &Machine, state: Option<JobState>) -> RetryCall {
     let states = JobState::ALL.into_iter().filter(|it| it.is_final() && state.is_none_or(|state| state == *it));
-    RerunCall { states: states.collect(), ended_ms: 0..machine.now_ms() + 1, ..RerunCall::default() }
+    RetryCall { states: states.collect(), ended_ms: 0..machine.now_ms() + 1, ..RetryCall::default() }
 }
 
 impl Store {
@@ -29,7 +29,7 @@ impl Store {
         plain.map(|task| (task, Window { end: u32::MAX, now_ms: machine.now_ms(), era_ms: 0 })).collect()
     }
 
-    pub fn retry_all(&self, machine: &Machine, who: Principal, call: RerunCall) -> RetryBatch {
+    pub fn retry_all(&self, machine: &Machine, who: Principal, call: RetryCall) -> RetryBatch {
         let mut batch = RetryBatch::new(SHARD, who, Default::default(), call);
         for (task, window) in self.plain_tasks(machine).into_iter().filter(|(task, _)| !task.lives) {
             assert!(batch.add(task, window, self).unwrap());
@@ -41,7 +41,7 @@ impl Store {
         &self,
         machine: &Machine,
         who: Principal,
-        call: RerunCall,
+        call: RetryCall,
         set: impl Fn(&mut DeleteBatch),
     ) -> DeleteBatch {
         let mut batch = DeleteBatch::new(SHARD, who, call, machine.rounds());
@@ -92,11 +92,11 @@ impl Cluster {
         });
     }
 
-    fn failed(&self) -> RerunCall {
+    fn failed(&self) -> RetryCall {
         call(&self.machine(), Some(JobState::Failed))
     }
 
-    fn retry_all(&self, call: RerunCall) -> Tally {
+    fn retry_all(&self, call: RetryCall) -> Tally {
         let mut batch = self.store.borrow().retry_all(&self.machine(), user("ann"), call);
         match batch.take_command().map(|command| self.apply(&command)) {
             Some(Reply::Results(verdicts)) => batch.finish(&verdicts),
@@ -105,7 +105,7 @@ impl Cluster {
         }
     }
 
-    fn delete_all(&self, call: RerunCall, set: impl Fn(&mut DeleteBatch)) -> Tally {
+    fn delete_all(&self, call: RetryCall, set: impl Fn(&mut DeleteBatch)) -> Tally {
         let mut batch = self.store.borrow().delete_all(&self.machine(), user("ann"), call, set);
         batch.take_command().inspect(|command| assert_eq!(self.apply(command), Reply::Done));
         self.store.borrow().check_bodies(&self.machine());
@@ -118,7 +118,7 @@ fn one_command_retries_the_callers_jobs_of_a_kind_and_each_only_once() {
     let cluster = Cluster::empty();
     let tasks = [("ann", "mail"), ("ann", "mail"), ("ann", "audit"), ("bob", "mail")];
     let jobs = tasks.map(|(owner, kind)| cluster.add(list(owner, kind, 1), &[Outcome::FailedForGood]));
-    let call = RerunCall { only: Filter { kind: "mail".into(), ..Filter::default() }, ..cluster.failed() };
+    let call = RetryCall { only: Filter { kind: "mail".into(), ..Filter::default() }, ..cluster.failed() };
     let tally = cluster.retry_all(call.clone());
     assert_eq!((tally.changed, skipped(&tally)), (2, vec![(Skipped::NotOwner, 1)]));
     assert_eq!(jobs.map(|job| cluster.machine().job(job).is_some()), [true, true, false, false]);
@@ -152,7 +152,7 @@ fn a_deletion_spares_what_is_foreign_or_needed() {
         (batch.needed, batch.history_before_ms) = ([needed].into(), cluster.machine().history_before_ms())
     };
     for dry_run in [true, false] {
-        let tally = cluster.delete_all(RerunCall { dry_run, ..cluster.failed() }, spare);
+        let tally = cluster.delete_all(RetryCall { dry_run, ..cluster.failed() }, spare);
         assert_eq!(
             (tally.changed, skipped(&tally)),
             (1, [NotOwner, TaskLive, Needed, PartOfTask, NotInHistory].map(|why| (why, 1)).into())

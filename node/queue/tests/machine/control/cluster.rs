@@ -10,7 +10,7 @@ use moso_proto::{JobState, ShardId, level, v1};
 use moso_queue::leader::admission::Facts;
 use moso_queue::leader::control::retry::{Retry, Selection};
 use moso_queue::leader::control::{Control, Host, Ownership, Tally, TaskSummary};
-use moso_queue::leader::rerun::{Amendment, Priorities, RerunCall, RerunReply, StepPriorities, Storage, Window};
+use moso_queue::leader::retry::{Amendment, Priorities, RetryCall, RetryReply, StepPriorities, Storage, Window};
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::{duties, task_views};
 use moso_queue::machine::check;
@@ -150,7 +150,7 @@ impl Cluster {
     /// Does what the leader owes to stale jobs.
     pub fn remake(&self) {
         for step in duties::stale_steps(&self.machine()) {
-            finish(self.rerun(SHARD, RerunCall::remake(step), None)).unwrap();
+            finish(self.send_retry(SHARD, RetryCall::remake(step), None)).unwrap();
         }
     }
 
@@ -241,17 +241,17 @@ impl Host for Cluster {
         Ok(names.into_iter().map(Into::into).collect())
     }
 
-    async fn rerun(
+    async fn send_retry(
         &self,
         _: ShardId,
-        call: RerunCall,
+        call: RetryCall,
         amendment: Option<Amendment>,
-    ) -> Result<(RerunReply, bool), Fault> {
+    ) -> Result<(RetryReply, bool), Fault> {
         let machine = self.machine();
         let archived = self.store.borrow().archived(&machine, call.task).unwrap();
         let window = Window { end: u32::MAX, now_ms: machine.now_ms(), era_ms: 0 };
-        let (reply, rerun) = archived.plan(&call, amendment, window, &*self.store.borrow())?;
-        match rerun.map(|rerun| self.apply(&Command::Rerun(rerun.into()))) {
+        let (reply, retry) = archived.plan(&call, amendment, window, &*self.store.borrow())?;
+        match retry.map(|retry| self.apply(&Command::Retry(retry.into()))) {
             Some(Reply::Refused(refusal)) => Err(refusal.into()),
             _ => Ok((reply, false)),
         }

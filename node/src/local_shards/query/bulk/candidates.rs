@@ -1,7 +1,7 @@
 //! Finds the tasks that a retry or a deletion must examine.
 
 use super::STEP_TIME;
-use crate::local_shards::calls::{Candidate, Candidates, FindCandidates, RerunCall, Search};
+use crate::local_shards::calls::{Candidate, Candidates, FindCandidates, RetryCall, Search};
 use crate::local_shards::query::{ShardCall, ShardQuery, damaged, peek};
 use moso_base::clock::day_of;
 use moso_base::error::Error;
@@ -45,7 +45,7 @@ fn finish_index(store: &StateStore) -> Result<bool, Error> {
     store.is_indexed()
 }
 
-fn live(machine: &Machine, call: &RerunCall, from: u64) -> Candidates {
+fn live(machine: &Machine, call: &RetryCall, from: u64) -> Candidates {
     let mut all = machine.tasks_from(from);
     let wanted =
         all.by_ref().take(STEP_JOBS).filter(|step| call.may_select(step, &machine.classes().get(step.class).key));
@@ -55,11 +55,11 @@ fn live(machine: &Machine, call: &RerunCall, from: u64) -> Candidates {
     Candidates { tasks, next: Some(all.next().map_or(ended, |task| Search::Live(task.seq))) }
 }
 
-fn may_select(call: &RerunCall, task: &EndedTask) -> bool {
+fn may_select(call: &RetryCall, task: &EndedTask) -> bool {
     task.parts().any(|(step, class)| call.may_select(step, class))
 }
 
-fn indexed(store: &StateStore, call: &RerunCall, singles: bool, below: IndexKey) -> Result<Candidates, Fault> {
+fn indexed(store: &StateStore, call: &RetryCall, singles: bool, below: IndexKey) -> Result<Candidates, Fault> {
     let is_wanted = |group: &Group| match group.of {
         Subject::Job(state) => singles && call.states.contains(&state) && call.only.index_group(group),
         Subject::Task { is_single, .. } => !singles && !is_single,
@@ -84,7 +84,7 @@ fn indexed(store: &StateStore, call: &RerunCall, singles: bool, below: IndexKey)
     Ok(Candidates { tasks, next })
 }
 
-fn archived(store: &StateStore, call: &RerunCall, after: Option<(u16, u64)>) -> Result<Candidates, Fault> {
+fn archived(store: &StateStore, call: &RetryCall, after: Option<(u16, u64)>) -> Result<Candidates, Fault> {
     let records = store.scan_ended(EndedKind::Task, after, STEP_RECORDS).map_err(Error::into_fault)?;
     let next = records.get(STEP_RECORDS - 1).map(|(day, seq, _)| Search::Archive(Some((*day, *seq))));
     let mut tasks = Vec::new();
@@ -96,7 +96,7 @@ fn archived(store: &StateStore, call: &RerunCall, after: Option<(u16, u64)>) -> 
     Ok(Candidates { tasks, next })
 }
 
-fn old_workflows(store: &StateStore, call: &RerunCall, from: u64) -> Result<Candidates, Fault> {
+fn old_workflows(store: &StateStore, call: &RetryCall, from: u64) -> Result<Candidates, Fault> {
     let keys = rows::ended_workflow(from)..rows::ended_workflow(u64::MAX);
     let records = store.first_keyed(keys, STEP_RECORDS).map_err(Error::into_fault)?;
     let next = records.get(STEP_RECORDS - 1).map(|(key, _)| Search::OldWorkflows(rows::last_number(key) + 1));

@@ -1,13 +1,13 @@
 //! Reads the tasks for a batch of deletions, and proposes its command.
 
 use super::STEP_TIME;
-use crate::model::job_output::JobOutput;
-use crate::shared_state::request::{JobRequest, Request};
 use crate::local_shards::calls::Pass;
 use crate::local_shards::calls::{DeleteTasks, Deleted, FindNeeded};
 use crate::local_shards::local::{QUERY_TIMEOUT, in_time};
 use crate::local_shards::query::window::{self, Live};
 use crate::local_shards::query::{ShardCall, ShardQuery, on_disk, peek};
+use crate::model::job_output::JobOutput;
+use crate::shared_state::request::{JobRequest, Request};
 use moso_base::error::Error;
 use moso_proto::ShardId;
 use moso_queue::Fault;

@@ -1,8 +1,10 @@
 //! Counts a shard's live jobs by what decides where they can run, and by the timeouts that would end them.
 
-use crate::shared_state::request::ConfirmedState;
-use crate::local_shards::calls::{Classes, CountClasses, CountClassesIn, CountLate, EncodedClass, LateJobs, QueuesInUse};
+use crate::local_shards::calls::{
+    Classes, CountClasses, CountClassesIn, CountLate, EncodedClass, LateJobs, QueuesInUse,
+};
 use crate::local_shards::query::{ShardCall, ShardQuery, peek};
+use crate::shared_state::request::ConfirmedState;
 use moso_proto::JobState;
 use moso_queue::dispatch::caps::Capped;
 use moso_queue::leader::select::STEP_JOBS;

@@ -1,8 +1,8 @@
 //! Counts a shard's jobs from the counters of its classes, and the totals of its index of unsuccessful jobs.
 
-use crate::shared_state::request::ConfirmedState;
 use crate::local_shards::calls::{CountJobs, CountedJobs};
 use crate::local_shards::query::{ShardCall, ShardQuery, on_disk, on_reactor, peek, store_of};
+use crate::shared_state::request::ConfirmedState;
 use moso_base::error::Error;
 use moso_queue::Fault;
 use moso_queue::leader::select::counts;

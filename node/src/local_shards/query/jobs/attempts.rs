@@ -1,10 +1,10 @@
 //! Reads attempts from a shard's store: those of a job, and those of all jobs.
 
-use crate::model::views::{self, attempts};
 use crate::local_shards::calls::{From, Page};
 use crate::local_shards::query::archive::Archive;
 use crate::local_shards::query::{STEP_BYTES, damaged};
 use crate::local_shards::query::{ShardQuery, on_disk};
+use crate::model::views::{self, attempts};
 use bytes::Bytes;
 use moso_base::clock::{Clock, day_of};
 use moso_base::error::Error;

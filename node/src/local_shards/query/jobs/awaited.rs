@@ -1,9 +1,9 @@
 //! Waits until some of the given jobs have ended, and reads what they have returned.
 
-use crate::model::job_output::JobOutput;
-use crate::model::views;
 use crate::local_shards::calls::Awaited;
 use crate::local_shards::query::{Archive, STEP_IDS, ShardCall, ShardQuery, damaged, on_disk, peek};
+use crate::model::job_output::JobOutput;
+use crate::model::views;
 use bytes::Bytes;
 use moso_base::error::Error;
 use moso_proto::{Code, JobState, ShardId, v1};

@@ -3,11 +3,13 @@
 
 use super::newest_part::NewestPart;
 use super::pages::live_jobs;
-use crate::model::views;
 use crate::local_shards::calls::From;
 use crate::local_shards::calls::{ListNewest, Page, View};
 use crate::local_shards::query::archive::MatchingView;
-use crate::local_shards::query::{ARCHIVE_STEP, Archive, STEP_BYTES, STEP_VIEWS, ShardCall, ShardQuery, on_disk, on_reactor};
+use crate::local_shards::query::{
+    ARCHIVE_STEP, Archive, STEP_BYTES, STEP_VIEWS, ShardCall, ShardQuery, on_disk, on_reactor,
+};
+use crate::model::views;
 use moso_base::error;
 use moso_proto::v1;
 use moso_queue::leader::select::{Filter, STEP_JOBS};

@@ -1,9 +1,9 @@
 //! Lists the ended jobs of given tasks, and given tasks that have ended, without reading the rest of the archive.
 
-use crate::model::views;
 use crate::local_shards::calls::{From, Page};
 use crate::local_shards::query::window::{self, Window};
 use crate::local_shards::query::{Archive, STEP_BYTES, STEP_IDS, ShardQuery, on_disk};
+use crate::model::views;
 use moso_base::error;
 use moso_proto::{JobState, v1};
 use moso_queue::leader::select::Filter;

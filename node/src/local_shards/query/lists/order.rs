@@ -1,8 +1,8 @@
 //! Jobs and tasks in the order in which they ended.
 
-use crate::model::views;
 use crate::local_shards::calls::{Ends, ListEnded, View};
 use crate::local_shards::query::{Archive, STEP_BYTES, ShardCall, ShardQuery, damaged, on_disk, on_reactor};
+use crate::model::views;
 use bytes::Bytes;
 use moso_base::clock::day_of;
 use moso_base::error;

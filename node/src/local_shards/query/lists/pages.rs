@@ -1,8 +1,8 @@
 //! Pages of a listing: of live jobs and tasks, and of archive records.
 
-use crate::model::views;
 use crate::local_shards::calls::{From, Page, View};
 use crate::local_shards::query::{ARCHIVE_STEP, STEP_BYTES, STEP_VIEWS};
+use crate::model::views;
 use bytes::Bytes;
 use moso_proto::v1;
 use moso_queue::leader::select::{Filter, STEP_JOBS};

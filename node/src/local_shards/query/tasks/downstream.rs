@@ -1,9 +1,9 @@
 //! Finds a shard's downstream tasks in its two indexes: of tasks that read outputs, and of tasks that wait.
 
-use crate::shared_state::request::{JobRequest, Request};
 use crate::local_shards::calls::FindDownstream;
 use crate::local_shards::local::{QUERY_TIMEOUT, in_time};
 use crate::local_shards::query::{ShardCall, ShardQuery, on_reactor};
+use crate::shared_state::request::{JobRequest, Request};
 use moso_base::error::Error;
 use moso_base::limits::ROWS_READ_MAX;
 use moso_proto::ShardId;

@@ -1,10 +1,10 @@
 //! Reports which tasks have ended, for the tasks that wait for them.
 
-use crate::shared_state::request::{JobRequest, Request};
 use crate::local_shards::calls::{Ended, WhichEnded};
 use crate::local_shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use crate::local_shards::query::archive::ALL_DAYS;
 use crate::local_shards::query::{ShardCall, ShardQuery, damaged, on_disk, store_of, written};
+use crate::shared_state::request::{JobRequest, Request};
 use moso_base::error::Error;
 use moso_proto::TaskState;
 use moso_queue::Fault;

@@ -3,7 +3,9 @@
 use super::notices;
 use crate::local_shards::calls::ExtendTask;
 use crate::local_shards::local::LocalShards;
-use crate::local_shards::query::{ShardCall, ShardQuery, damaged, not_found, on_disk, on_reactor, store_of, wrong_command};
+use crate::local_shards::query::{
+    ShardCall, ShardQuery, damaged, not_found, on_disk, on_reactor, store_of, wrong_command,
+};
 use moso_base::error::Error;
 use moso_proto::{Code, ShardId};
 use moso_queue::Fault;

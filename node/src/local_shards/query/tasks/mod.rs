@@ -7,5 +7,5 @@ pub(super) mod files;
 mod notices;
 mod outputs;
 mod priorities;
-mod rerun;
+mod retry;
 pub(super) mod workflows;

@@ -1,8 +1,8 @@
 //! The finished jobs of a workflow, for the jobs that read their outputs.
 
-use crate::model::views;
 use crate::local_shards::calls::{Batch, GetFinished, GetInputBatch, GetOutputs};
 use crate::local_shards::query::{STEP_BYTES, ShardCall, ShardQuery, damaged, not_found, on_disk, on_reactor, window};
+use crate::model::views;
 use moso_base::error::Error;
 use moso_proto::step::Role;
 use moso_proto::{Code, JobState, ShardId, TaskId, v1};

@@ -1,19 +1,19 @@
 //! Queries about workflows: those that read an index, and those that lead to a command.
 
 use super::notices;
-use crate::model::views;
 use crate::local_shards::calls::{
     FindCall, FindFollowers, Found, GetRemade, GetWorkflows, ResumeTask, SubmitUnique, TaskViews,
 };
 use crate::local_shards::local::LocalShards;
 use crate::local_shards::query::{ShardCall, ShardQuery, damaged, on_disk, on_reactor, store_of, wrong_command};
+use crate::model::views;
 use moso_base::error::Error;
 use moso_proto::{Code, ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::duties;
 use moso_queue::records::command::{Command, Reply, SubmitWorkflow};
 use moso_queue::records::ended::EndedTask;
-use moso_queue::records::redo::Remade;
+use moso_queue::records::remake::Remade;
 use moso_queue::records::rows;
 use moso_queue::records::workflow::Outputs;
 use moso_store::state::StateStore;
@@ -85,12 +85,12 @@ impl ShardQuery<'_> {
         let (local, shard) = (self.local, self.shard);
         let round = on_reactor(local, shard, |s| s.machine.rounds()).await?;
         let record = self.workflow(task).await?;
-        let rerun = record.and_then(|record| duties::resume(record, parent, round, &self.meta));
-        let Some(mut rerun) = rerun else { return Ok(()) };
-        if let Some(ended) = &mut rerun.ended {
+        let retry = record.and_then(|record| duties::resume(record, parent, round, &self.meta));
+        let Some(mut retry) = retry else { return Ok(()) };
+        if let Some(ended) = &mut retry.ended {
             notices::add_to(&mut ended.0, local, shard).await?;
         }
-        local.command(shard, Command::Rerun(Box::new(rerun)).to_bytes().into()).await.map(drop)
+        local.command(shard, Command::Retry(Box::new(retry)).to_bytes().into()).await.map(drop)
     }
 
     async fn mark_stale(&self, task: u64, remade: Remade) -> Result<(), Fault> {

@@ -2,8 +2,8 @@
 
 use super::JobsApi;
 use super::bulk::Token;
-use crate::serve::api::selector::Of;
 use crate::local_shards::calls::{FindPermitted, FindStartable, FindTargets, WouldAct};
+use crate::serve::api::selector::Of;
 use bytes::Bytes;
 use moso_proto::object::kind;
 use moso_proto::{Code, ShardId, v1};

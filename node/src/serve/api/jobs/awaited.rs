@@ -3,8 +3,8 @@
 pub(super) mod pushed;
 
 use super::JobsApi;
-use crate::serve::status::invalid;
 use crate::local_shards::calls::Awaited;
+use crate::serve::status::invalid;
 use moso_proto::call::AWAITED_MAX;
 use moso_proto::{Code, v1};
 use moso_queue::Fault;

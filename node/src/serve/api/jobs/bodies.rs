@@ -1,8 +1,8 @@
 //! Reads the body of a task's step.
 
 use super::JobsApi;
-use crate::serve::status::invalid;
 use crate::local_shards::calls::Batch;
+use crate::serve::status::invalid;
 use moso_proto::step::Role;
 use moso_proto::v1;
 use moso_queue::Fault;

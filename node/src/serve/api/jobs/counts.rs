@@ -1,9 +1,9 @@
 //! Counts the jobs of all shards by queue, kind, share and owner.
 
 use super::JobsApi;
+use crate::local_shards::calls::CountJobs;
 use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
-use crate::local_shards::calls::CountJobs;
 use futures::{StreamExt as _, stream};
 use moso_proto::{Code, JobStage, setting, v1};
 use moso_queue::Fault;

@@ -1,9 +1,9 @@
 //! Lists ended jobs and tasks in order, for programs that follow them.
 
 use super::{JobsApi, PAGE_MAX};
-use crate::serve::status::invalid;
 use crate::local_shards::calls::{Ends, ListEnded, Read, View};
 use crate::local_shards::query::ShardCall;
+use crate::serve::status::invalid;
 use futures::future::join_all;
 use moso_proto::v1;
 use moso_queue::Fault;

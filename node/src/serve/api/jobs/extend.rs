@@ -2,8 +2,8 @@
 
 use super::JobsApi;
 use crate::coordination::router::unknown;
-use crate::serve::api::{check, fingerprint};
 use crate::local_shards::calls::ExtendTask;
+use crate::serve::api::{check, fingerprint};
 use moso_proto::object::kind;
 use moso_proto::{Code, JobId, ShardId, v1};
 use moso_queue::Fault;

@@ -1,9 +1,9 @@
 //! Counts the failed jobs of all shards by their error.
 
 use super::JobsApi;
+use crate::local_shards::calls::GroupFailures;
 use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
-use crate::local_shards::calls::GroupFailures;
 use futures::{StreamExt, stream};
 use moso_proto::{JobState, ShardId, v1};
 use moso_queue::Fault;

@@ -1,7 +1,7 @@
 //! Connects the rules for retries and amendments to this node.
 
 use super::JobsApi;
-use crate::local_shards::calls::{AmendTask, Amendment, GetPriorities, RerunCall, RerunReply, StepPriorities};
+use crate::local_shards::calls::{AmendTask, Amendment, GetPriorities, RetryCall, RetryReply, StepPriorities};
 use moso_proto::ShardId;
 use moso_proto::object::kind;
 use moso_queue::Fault;
@@ -67,14 +67,14 @@ impl Host for JobsApi {
         JobsApi::keep_files(self, names, shard, owner).await
     }
 
-    async fn rerun(
+    async fn send_retry(
         &self,
         shard: ShardId,
-        call: RerunCall,
+        call: RetryCall,
         amendment: Option<Amendment>,
-    ) -> Result<(RerunReply, bool), Fault> {
+    ) -> Result<(RetryReply, bool), Fault> {
         match amendment {
-            Some(amendment) => self.router.write_tracked(shard.0, &AmendTask { rerun: call, amendment }).await,
+            Some(amendment) => self.router.write_tracked(shard.0, &AmendTask { retry: call, amendment }).await,
             None => self.router.write_tracked(shard.0, &call).await,
         }
     }

@@ -2,8 +2,8 @@
 
 use super::bulk::Token;
 use super::{JobsApi, PAGE_MAX};
-use crate::serve::api::selector::Of;
 use crate::local_shards::calls::FindBackingOff;
+use crate::serve::api::selector::Of;
 use moso_proto::{Code, ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::control::act::Act;

@@ -1,10 +1,10 @@
 //! Finds the shards that a selector covers, and looks up the tasks and jobs that it names by other means than their IDs.
 
 use super::JobsApi;
+use crate::local_shards::calls::{FindByKey, FindCall, FindDownstream};
 use crate::serve::api::check;
 use crate::serve::api::selector::{Of, Scope, scope};
 use crate::serve::status::invalid;
-use crate::local_shards::calls::{FindByKey, FindCall, FindDownstream};
 use futures::future::try_join_all;
 use moso_proto::id::shard_of_unique_key;
 use moso_proto::object::kind;

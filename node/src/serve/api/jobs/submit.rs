@@ -2,10 +2,10 @@
 
 use super::JobsApi;
 use crate::coordination::successors;
-use crate::shared_state::Counters;
 use crate::serve::api::fingerprint;
 use crate::serve::gate::{Held, share};
 use crate::serve::status::invalid;
+use crate::shared_state::Counters;
 use moso_proto::id::{shard_of_submission, shard_of_unique_key};
 use moso_proto::object::kind;
 use moso_proto::pool::is_pool;

@@ -1,8 +1,8 @@
 //! Attaches files to plain tasks. Keeps a task's files from other users, and from workers that do not work for the task.
 
 use super::JobsApi;
-use crate::serve::api::check;
 use crate::local_shards::calls::{Keep, TasksWithFile};
+use crate::serve::api::check;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use moso_proto::step::build_file;

@@ -1,8 +1,8 @@
 //! Gathers the facts for the admission of a task with steps, and takes it to its shard.
 
 use super::JobsApi;
-use crate::serve::api::{check, fingerprint};
 use crate::local_shards::calls::{Keep, SubmitUnique};
+use crate::serve::api::{check, fingerprint};
 use moso_proto::step::Role;
 use moso_proto::{Code, ShardId, v1};
 use moso_queue::Fault;

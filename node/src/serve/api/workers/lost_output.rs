@@ -1,8 +1,8 @@
 //! Stores the output of attempts that ended without a result. A forced kill ends a job before its worker hears of it.
 
 use super::Session;
-use crate::serve::gate::share;
 use crate::local_shards::calls::{GetJob, PutBatchRows};
+use crate::serve::gate::share;
 use bytes::Bytes;
 use moso_base::limits::QUESTION_BYTES;
 use moso_proto::result::OUTPUT_BYTES_MAX;

@@ -7,7 +7,7 @@ use crate::leader::admission::check::invalid;
 use crate::leader::control::retry::Selection;
 use crate::leader::control::summary::shard_of;
 use crate::leader::control::{Host, Skipped, Tally, TaskSummary, amend};
-use crate::leader::rerun::{Amendment, Force, RerunCall, StepPriorities};
+use crate::leader::retry::{Amendment, Force, RetryCall, StepPriorities};
 use crate::leader::rights::start::Way;
 use crate::records::command::StepChange;
 use crate::records::workflow::FILES_MAX;
@@ -41,7 +41,7 @@ impl<H: Host> Control<'_, H> {
         amend.build_request = amend.steps.iter().any(|change| change.again).then_some(request_id);
         let mut tally = Tally::default();
         if !amend.outdated.is_empty() {
-            self.check_all_can_rerun(task.id, &call).await?;
+            self.check_all_can_retry(task.id, &call).await?;
         }
         changed.iter().for_each(|range| amend.outdated.insert(range));
         let may_remake = amend.revision.is_some() && task.is_workflow;
@@ -49,7 +49,8 @@ impl<H: Host> Control<'_, H> {
             self.retry_with(&Selection::Task(task.clone()), &call, Some(&amend), &mut tally).await?;
             tally.check()?;
         } else {
-            self.rerun(shard_of(task.id), call, Some(Amendment { amend, force: Force::IfLive }), &mut tally).await?;
+            self.send_retry(shard_of(task.id), call, Some(Amendment { amend, force: Force::IfLive }), &mut tally)
+                .await?;
             tally.changed = task.live_jobs();
         }
         if may_remake {
@@ -62,7 +63,7 @@ impl<H: Host> Control<'_, H> {
     async fn remake(&self, task: &TaskSummary, tally: &mut Tally) {
         let before = tally.changed;
         for step in [Role::Work, Role::Merge].into_iter().filter_map(|role| task.step(role)) {
-            let _ = self.rerun(shard_of(task.id), RerunCall::remake(step.seq), None, tally).await;
+            let _ = self.send_retry(shard_of(task.id), RetryCall::remake(step.seq), None, tally).await;
         }
         if tally.changed > before {
             self.host.resume_downstream(task.id).await;
@@ -70,9 +71,9 @@ impl<H: Host> Control<'_, H> {
     }
 
     /// Otherwise the task would have the new command or table, and the results of the old one.
-    async fn check_all_can_rerun(&self, task: u64, call: &RerunCall) -> Result<(), Fault> {
+    async fn check_all_can_retry(&self, task: u64, call: &RetryCall) -> Result<(), Fault> {
         let mut trial = Tally::default();
-        self.rerun(shard_of(task), RerunCall { dry_run: true, ..call.clone() }, None, &mut trial).await?;
+        self.send_retry(shard_of(task), RetryCall { dry_run: true, ..call.clone() }, None, &mut trial).await?;
         let Some(reason) = trial.skipped.keys().map(Skipped::text).min() else { return Ok(()) };
         Err(Fault::new(
             Code::WrongState,

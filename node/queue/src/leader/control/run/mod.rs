@@ -6,7 +6,7 @@ mod retry;
 use super::{Host, TaskSummary};
 use crate::Fault;
 use crate::leader::admission::{Facts, Rejection};
-use crate::leader::rerun::Priorities;
+use crate::leader::retry::Priorities;
 use crate::leader::rights::Principal;
 use crate::leader::rights::start::{Check, Denied, Start};
 use crate::meta::MetaView;

@@ -6,7 +6,7 @@ use crate::leader::control::retry::has_job_limits;
 use crate::leader::control::retry::{Decision, Retry, Selection, StepRetry, plan_merge, plan_retry};
 use crate::leader::control::summary::shard_of;
 use crate::leader::control::{Host, Ownership, Tally, TaskSummary};
-use crate::leader::rerun::{Amendment, Priorities, RerunCall};
+use crate::leader::retry::{Amendment, Priorities, RetryCall};
 use crate::leader::rights::start::Way;
 use crate::records::command::Amend;
 use moso_proto::{Code, ShardId};
@@ -23,7 +23,7 @@ impl<H: Host> Control<'_, H> {
     pub(super) async fn retry_with(
         &self,
         selection: &Selection,
-        call: &RerunCall,
+        call: &RetryCall,
         amend: Option<&Amend>,
         tally: &mut Tally,
     ) -> Result<(), Fault> {
@@ -59,7 +59,7 @@ impl<H: Host> Control<'_, H> {
         }
         let before = tally.changed;
         for step in plan.steps {
-            match self.rerun(shard, step.call, step.amendment, tally).await {
+            match self.send_retry(shard, step.call, step.amendment, tally).await {
                 // Another task has taken its unique key.
                 Err(fault) if fault.code == Code::Conflict && task.as_ref().is_some_and(|task| task.has_unique_key) => {
                     tally.deny(fault, step.jobs, id);
@@ -73,7 +73,7 @@ impl<H: Host> Control<'_, H> {
             self.retry_merge(workflow, call, amend, tally).await?;
         }
         if let Some(fallback) = plan.fallback.filter(|_| tally.changed == before) {
-            self.rerun(shard, fallback.call, fallback.amendment, tally).await?;
+            self.send_retry(shard, fallback.call, fallback.amendment, tally).await?;
             tally.changed += fallback.jobs;
         }
         if *ownership.owner != *self.who.user {
@@ -86,12 +86,12 @@ impl<H: Host> Control<'_, H> {
     }
 
     /// A task without matching jobs must not be reported as forbidden or denied.
-    async fn selects_any(&self, selection: &Selection, call: &RerunCall) -> Result<bool, Fault> {
+    async fn selects_any(&self, selection: &Selection, call: &RetryCall) -> Result<bool, Fault> {
         let (Selection::Task(task), mut trial) = (selection, Tally::default()) else { return Ok(true) };
         for step in task.steps.iter().filter(|step| step.jobs_in(&call.states) > 0 || step.has_stale_jobs) {
-            self.rerun(
+            self.send_retry(
                 shard_of(task.id),
-                RerunCall { task: step.seq, dry_run: true, ..call.clone() },
+                RetryCall { task: step.seq, dry_run: true, ..call.clone() },
                 None,
                 &mut trial,
             )
@@ -105,7 +105,7 @@ impl<H: Host> Control<'_, H> {
     async fn retry_merge(
         &self,
         task: &TaskSummary,
-        call: &RerunCall,
+        call: &RetryCall,
         amend: Option<&Amend>,
         tally: &mut Tally,
     ) -> Result<(), Fault> {
@@ -114,7 +114,7 @@ impl<H: Host> Control<'_, H> {
             tally.deny(fault, 1, shard.id(merge.call.task + 1));
             return Ok(());
         }
-        self.rerun(shard, merge.call, merge.amendment, tally).await.map(drop)
+        self.send_retry(shard, merge.call, merge.amendment, tally).await.map(drop)
     }
 
     /// Makes the checks of a submission. Otherwise a retry would be a way around every limit.
@@ -133,7 +133,8 @@ impl<H: Host> Control<'_, H> {
         }
         let mut trial = Tally::default();
         for step in steps {
-            let jobs = self.rerun(shard, RerunCall { dry_run: true, ..step.call.clone() }, None, &mut trial).await?;
+            let jobs =
+                self.send_retry(shard, RetryCall { dry_run: true, ..step.call.clone() }, None, &mut trial).await?;
             self.check_retained(start, &jobs, retained(step))?;
         }
         if is_charged {
@@ -143,16 +144,16 @@ impl<H: Host> Control<'_, H> {
     }
 
     /// Repeats a call until it has covered the whole step. For a dry run, returns the priorities of the jobs.
-    pub(super) async fn rerun(
+    pub(super) async fn send_retry(
         &self,
         shard: ShardId,
-        mut call: RerunCall,
+        mut call: RetryCall,
         amendment: Option<Amendment>,
         tally: &mut Tally,
     ) -> Result<Priorities, Fault> {
         let mut priorities = Priorities::default();
         loop {
-            let (reply, interrupted) = self.host.rerun(shard, call.clone(), amendment.clone()).await?;
+            let (reply, interrupted) = self.host.send_retry(shard, call.clone(), amendment.clone()).await?;
             tally.interrupted |= interrupted && !call.dry_run;
             for (&share, &priority) in &reply.priorities.0 {
                 priorities.add(share, priority);
@@ -160,7 +161,7 @@ impl<H: Host> Control<'_, H> {
             // Jobs that end from now on were rerun by this call, or are unrelated to it.
             call.ended_ms.end = call.ended_ms.end.min(reply.now_ms + 1);
             let next = reply.next;
-            tally.add_rerun(shard, reply);
+            tally.add_retry(shard, reply);
             let Some(next) = next else { return Ok(priorities) };
             call.from = next;
         }

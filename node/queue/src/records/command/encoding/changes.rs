@@ -3,14 +3,14 @@
 use crate::base::codec::{Get, Put, decode_value, encode_value, get_list, put_list};
 use crate::base::error::Error;
 use crate::base::tagged;
-use crate::records::command::{Amend, Extend, Rerun};
+use crate::records::command::{Amend, Extend, RetryCommand};
 use crate::records::ended::EndedTask;
 use crate::records::job::EndedJob;
 use crate::records::layout;
 use crate::records::ranges::Ranges;
 use bytes::Bytes;
 
-impl Rerun {
+impl RetryCommand {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         if !self.outputs.is_empty() {
             out.put_bytes(&encode_value(&self.outputs));
@@ -32,7 +32,16 @@ impl Rerun {
         let (round, task, attempts, actor) = (get.u64()?, get.u64()?, get.u32()?, get.str()?);
         let ended = get_ended(get, task)?;
         let jobs = get_list(get, 16, |get| Ok((EndedJob::decode(get.u64()?, get.bytes()?)?, get.bytes()?)))?;
-        Ok(Rerun { round, task, ended, jobs, attempts, actor, amend: get_amend(get)?, outputs: Ranges::default() })
+        Ok(RetryCommand {
+            round,
+            task,
+            ended,
+            jobs,
+            attempts,
+            actor,
+            amend: get_amend(get)?,
+            outputs: Ranges::default(),
+        })
     }
 
     pub(crate) fn encoded_len(&self) -> usize {
@@ -43,13 +52,13 @@ impl Rerun {
 
     pub(super) fn decode_nested(outer: &mut Get) -> Result<Self, Error> {
         let mut get = Get::new(outer.bytes()?, "command");
-        let rerun = Rerun::decode(&mut get)?;
-        get.end().map(|()| rerun)
+        let retry = RetryCommand::decode(&mut get)?;
+        get.end().map(|()| retry)
     }
 
     pub(super) fn decode_with_outputs(get: &mut Get) -> Result<Self, Error> {
         let outputs: Ranges = decode_value(&get.bytes()?, "command")?;
-        if outputs.is_empty() { Err(get.damaged()) } else { Ok(Rerun { outputs, ..Rerun::decode(get)? }) }
+        if outputs.is_empty() { Err(get.damaged()) } else { Ok(RetryCommand { outputs, ..RetryCommand::decode(get)? }) }
     }
 }
 

@@ -4,12 +4,12 @@
 //! and the client asks `AwaitJobs`.
 
 use super::{JobsApi, required_owner};
+use crate::local_shards::query::job_end;
 use crate::net::woken::when_woken;
-use crate::shared_state::awaiting::{Answer, Caller};
-use crate::shared_state::request::{self, JobRequest};
 use crate::serve::api::caller::caller;
 use crate::serve::status::{invalid, status};
-use crate::local_shards::query::job_end;
+use crate::shared_state::awaiting::{Answer, Caller};
+use crate::shared_state::request::{self, JobRequest};
 use moso_base::limits::SLOW_MAX;
 use moso_proto::JobId;
 use moso_proto::call::AWAITED_MAX;

@@ -2,9 +2,9 @@
 
 use super::Token;
 use crate::coordination::deletion::Deleter;
+use crate::local_shards::calls::{Candidate, FindCandidates, RetryCall, RetryTasks, Search};
 use crate::serve::api::jobs::JobsApi;
 use crate::serve::api::selector::Of;
-use crate::local_shards::calls::{Candidate, FindCandidates, RerunCall, RetryTasks, Search};
 use moso_proto::{Code, ShardId, TaskId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::control::batch::Charges;
@@ -30,7 +30,7 @@ impl Pages {
         Pages { shard, next: Some(start), live: BTreeSet::new() }
     }
 
-    async fn next(&mut self, api: &JobsApi, call: &RerunCall) -> Result<Option<Vec<Candidate>>, Fault> {
+    async fn next(&mut self, api: &JobsApi, call: &RetryCall) -> Result<Option<Vec<Candidate>>, Fault> {
         let Some(at) = self.next else { return Ok(None) };
         let mut found = api.router.query(self.shard, &FindCandidates { call: call.clone(), at }).await?;
         if std::mem::replace(&mut self.next, found.next) == found.next {
@@ -81,7 +81,7 @@ impl JobsApi {
         who: &Principal,
         shard: u16,
         tasks: &[Candidate],
-        call: &RerunCall,
+        call: &RetryCall,
         tally: &mut Tally,
     ) -> Result<(usize, Vec<u64>), Fault> {
         if !call.dry_run {
@@ -142,7 +142,7 @@ impl JobsApi {
     pub(super) async fn delete_all(
         &self,
         who: &Principal,
-        (selector, call): (&v1::Selector, &RerunCall),
+        (selector, call): (&v1::Selector, &RetryCall),
         token: &Token,
         tally: &mut Tally,
     ) -> Result<(), Fault> {
@@ -153,7 +153,7 @@ impl JobsApi {
                 let [whole, of_jobs] = self.tasks_to_delete(ShardId(shard), &filter, tally).await?;
                 deleter.delete(shard, whole, &call, tally).await?;
                 deleter
-                    .delete(shard, of_jobs, &RerunCall { jobs: filter.jobs.into_iter().collect(), ..call }, tally)
+                    .delete(shard, of_jobs, &RetryCall { jobs: filter.jobs.into_iter().collect(), ..call }, tally)
                     .await?;
                 continue;
             }

@@ -6,8 +6,8 @@ mod token;
 pub(super) use token::Token;
 
 use super::JobsApi;
+use crate::local_shards::calls::RetryCall;
 use crate::serve::status::status;
-use crate::local_shards::calls::RerunCall;
 use moso_base::limits::SLOW_MAX;
 use moso_proto::v1::act_request::Action as Requested;
 use moso_proto::{Code, v1};
@@ -30,7 +30,7 @@ type Progress = Result<v1::ActProgress, Status>;
 enum Bulk {
     Act(Act),
     Retry(Box<Retry>),
-    Delete(v1::Selector, Box<RerunCall>),
+    Delete(v1::Selector, Box<RetryCall>),
 }
 
 impl Bulk {

@@ -1,9 +1,9 @@
 //! What a client keeps while a bulk action runs, so that any node can continue it without changing a job twice.
 
+use crate::local_shards::calls::{GetTime, RetryCall};
 use crate::serve::api::jobs::JobsApi;
 use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
-use crate::local_shards::calls::{GetTime, RerunCall};
 use bytes::Bytes;
 use moso_proto::v1;
 use moso_queue::Fault;
@@ -52,11 +52,11 @@ impl Token {
     }
 
     /// Narrows a call to the jobs that meet the filter's conditions and had ended when the action began.
-    pub fn call_for(&self, shard: u16, call: &RerunCall, filter: &Filter) -> RerunCall {
+    pub fn call_for(&self, shard: u16, call: &RetryCall, filter: &Filter) -> RetryCall {
         let ended_ms = call.ended_ms.start..call.ended_ms.end.min(self.began_ms(shard).unwrap_or(u64::MAX));
         // The call has the conditions on the ending itself, because it corrects times for clocks that were set back.
         let only = Filter { jobs: Vec::new(), tasks: Vec::new(), ending: None, ..filter.clone() };
-        RerunCall { only, ended_ms, ..call.clone() }
+        RetryCall { only, ended_ms, ..call.clone() }
     }
 }
 

@@ -8,12 +8,12 @@ mod with_steps;
 
 use super::{JobsApi, PAGE, PAGE_MAX, task_files};
 use crate::coordination::successors;
+use crate::local_shards::calls::{From, List, ListNewest, Page, Read, View};
+use crate::local_shards::query::ShardCall;
 use crate::serve::api::caller::caller;
 use crate::serve::api::selector::{Of, Scope, read_cursor, write_cursor};
 use crate::serve::gate::call::Call;
 use crate::serve::status::invalid;
-use crate::local_shards::calls::{From, List, ListNewest, Page, Read, View};
-use crate::local_shards::query::ShardCall;
 use futures::{StreamExt as _, stream};
 use moso_proto::{ListOrder, v1};
 use moso_queue::Fault;

@@ -2,11 +2,11 @@
 
 use super::merge::Merge;
 use crate::coordination::router::Router;
-use crate::serve::api::selector::Scope;
-use crate::serve::api::selector::write_cursor;
 use crate::local_shards::calls::From;
 use crate::local_shards::calls::{ListNewest, Page, Read, View};
 use crate::local_shards::query::ShardCall;
+use crate::serve::api::selector::Scope;
+use crate::serve::api::selector::write_cursor;
 use moso_queue::Fault;
 use std::cmp::Reverse;
 use std::marker::PhantomData;

@@ -3,10 +3,10 @@
 use super::merge::Merge;
 use super::page_size;
 use super::partial::Missing;
+use crate::local_shards::calls::{FindCall, Found, GetWorkflows};
 use crate::serve::api::jobs::JobsApi;
 use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
-use crate::local_shards::calls::{FindCall, Found, GetWorkflows};
 use futures::future::try_join_all;
 use moso_proto::{ShardId, TaskId, v1};
 use moso_queue::Fault;

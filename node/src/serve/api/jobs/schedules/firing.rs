@@ -1,7 +1,7 @@
 //! Submits the tasks of the schedules in the shards led here. It is part of the API because it shares its admission.
 
-use crate::serve::api::jobs::JobsApi;
 use crate::local_shards::query::on_reactor;
+use crate::serve::api::jobs::JobsApi;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;

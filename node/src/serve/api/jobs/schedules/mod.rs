@@ -4,10 +4,10 @@ mod firing;
 
 use super::lists::merge::Merge;
 use super::{JobsApi, PAGE};
+use crate::local_shards::calls::{GetSchedule, ListSchedules};
 use crate::serve::api::caller::caller;
 use crate::serve::api::check;
 use crate::serve::status::invalid;
-use crate::local_shards::calls::{GetSchedule, ListSchedules};
 use moso_proto::v1::{self, schedules_server::Schedules};
 use moso_proto::{Code, ShardId};
 use moso_queue::leader::rights::Principal;

@@ -1,9 +1,9 @@
-//! Chooses finished jobs that [run again](crate::records::redo), and finds the numbers of their outputs.
+//! Chooses finished jobs that [run again](crate::records::remake), and finds the numbers of their outputs.
 
 use super::ArchivedTask;
-use crate::records::command::Rerun;
+use crate::records::command::RetryCommand;
 use crate::records::job::EndedJob;
-use crate::records::redo::RANGES_MAX;
+use crate::records::remake::RANGES_MAX;
 use crate::records::rows;
 use bytes::Bytes;
 use moso_proto::JobState;
@@ -17,20 +17,24 @@ const PAGE_ROWS: u32 = 10_000;
 
 /// Why the finished jobs of a task or step cannot run again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum NoRedo {
+pub enum NoRemake {
     NotArray,
     Catalogue,
     OtherStep,
     TooMany,
 }
 
-impl NoRedo {
+impl NoRemake {
     pub fn text(self) -> &'static str {
         match self {
-            NoRedo::NotArray => "it had a command of its own, which was deleted when it finished: submit it again",
-            NoRedo::Catalogue => "its outputs belong to a Rucio dataset and cannot be replaced: submit a new task",
-            NoRedo::OtherStep => "only work and merge jobs can run again once finished: to rebuild, retry with --build",
-            NoRedo::TooMany => "too many finished jobs of its task are already running again: wait for them to finish",
+            NoRemake::NotArray => "it had a command of its own, which was deleted when it finished: submit it again",
+            NoRemake::Catalogue => "its outputs belong to a Rucio dataset and cannot be replaced: submit a new task",
+            NoRemake::OtherStep => {
+                "only work and merge jobs can run again once finished: to rebuild, retry with --build"
+            }
+            NoRemake::TooMany => {
+                "too many finished jobs of its task are already running again: wait for them to finish"
+            }
         }
     }
 }
@@ -40,7 +44,7 @@ impl ArchivedTask {
     ///
     /// # Errors
     /// Why they cannot run again, and their numbers.
-    pub fn redo(&mut self, wanted: impl Fn(&EndedJob) -> bool) -> Result<(), (NoRedo, Vec<u64>)> {
+    pub fn remake(&mut self, wanted: impl Fn(&EndedJob) -> bool) -> Result<(), (NoRemake, Vec<u64>)> {
         let mut jobs = std::mem::take(&mut self.finished);
         jobs.retain(|_, job| wanted(job));
         if let Some(why) = self.obstacle().filter(|_| !jobs.is_empty()) {
@@ -50,18 +54,18 @@ impl ArchivedTask {
         Ok(())
     }
 
-    fn obstacle(&self) -> Option<NoRedo> {
+    fn obstacle(&self) -> Option<NoRemake> {
         let step = self.step();
         let obstacles = [
-            (!step.array, NoRedo::NotArray),
-            (self.task.steps().is_some_and(|steps| !steps.can_redo()), NoRedo::Catalogue),
-            (!matches!(step.role, None | Some(Role::Work | Role::Merge)), NoRedo::OtherStep),
-            (step.redo().is_some_and(|redo| redo.unfinished.iter().len() >= RANGES_MAX), NoRedo::TooMany),
+            (!step.array, NoRemake::NotArray),
+            (self.task.steps().is_some_and(|steps| !steps.can_remake()), NoRemake::Catalogue),
+            (!matches!(step.role, None | Some(Role::Work | Role::Merge)), NoRemake::OtherStep),
+            (step.remake().is_some_and(|remake| remake.unfinished.iter().len() >= RANGES_MAX), NoRemake::TooMany),
         ];
         obstacles.into_iter().find_map(|(applies, why)| applies.then_some(why))
     }
 
-    /// Sets [`Rerun::outputs`]. `values` reads the values of a range of rows.
+    /// Sets [`RetryCommand::outputs`]. `values` reads the values of a range of rows.
     ///
     /// There is no index from jobs to outputs, because every job would pay for it. Jobs finish roughly in order, so the
     /// search spreads from the position of the first one.
@@ -70,11 +74,11 @@ impl ArchivedTask {
     /// Those of `values`.
     pub fn find_outputs<E>(
         &self,
-        rerun: &mut Rerun,
+        retry: &mut RetryCommand,
         values: impl Fn(Range<Vec<u8>>) -> Result<Vec<Bytes>, E>,
     ) -> Result<(), E> {
         let step = self.step();
-        let finished = rerun.jobs.iter().filter(|(ended, _)| ended.job.state == JobState::Finished);
+        let finished = retry.jobs.iter().filter(|(ended, _)| ended.job.state == JobState::Finished);
         let mut missing: BTreeSet<u64> = finished.map(|(ended, _)| ended.job.seq).collect();
         let Some(first) = step.role.and_then(|_| step.position(*missing.first()?)) else { return Ok(()) };
         let mut pages: Vec<u32> = (0..step.outputs()).step_by(PAGE_ROWS as usize).collect();
@@ -83,7 +87,7 @@ impl ArchivedTask {
             let page = values(rows::finished(step.seq, start)..rows::finished(step.seq, start + PAGE_ROWS))?;
             for (number, value) in (start..).zip(page) {
                 if missing.remove(&rows::last_number(&value)) {
-                    rerun.outputs.insert(number..number + 1);
+                    retry.outputs.insert(number..number + 1);
                 }
             }
             if missing.is_empty() {

@@ -1,6 +1,6 @@
 //! What a node asks a shard's leader to rerun, and the reply.
 
-use super::NoRedo;
+use super::NoRemake;
 use crate::Machine;
 use crate::base::codec::is_default;
 use crate::leader::select::Filter;
@@ -30,7 +30,7 @@ pub enum Force {
 
 /// Selects the ended jobs of a task to rerun.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct RerunCall {
+pub struct RetryCall {
     /// A plain task, or a step.
     pub task: u64,
     /// Only these jobs; empty: all.
@@ -40,7 +40,7 @@ pub struct RerunCall {
     /// Also the stale jobs.
     #[serde(default)]
     pub stale: bool,
-    /// The cluster's own call for the stale jobs that it [owes](crate::records::redo::Revised::owed).
+    /// The cluster's own call for the stale jobs that it [owes](crate::records::remake::Revised::owed).
     #[serde(default, skip_serializing_if = "is_default")]
     pub remakes: bool,
     /// Also these jobs if they have finished.
@@ -63,16 +63,16 @@ pub struct RerunCall {
     pub overrides_history: bool,
 }
 
-impl RerunCall {
+impl RetryCall {
     /// The call that reruns the stale jobs of a step, if they are due.
-    pub fn remake(step: u64) -> RerunCall {
-        RerunCall { task: step, remakes: true, ended_ms: 0..u64::MAX, actor: "moso".into(), ..RerunCall::default() }
+    pub fn remake(step: u64) -> RetryCall {
+        RetryCall { task: step, remakes: true, ended_ms: 0..u64::MAX, actor: "moso".into(), ..RetryCall::default() }
     }
 }
 
 /// What one step has done.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct RerunReply {
+pub struct RetryReply {
     /// Jobs that are rerun, or would be in a dry run.
     pub jobs: Vec<u64>,
     /// Jobs that are not rerun, because jobs on which they depend have failed.
@@ -87,7 +87,7 @@ pub struct RerunReply {
     pub priorities: Priorities,
     /// Finished jobs that cannot run again.
     #[serde(default)]
-    pub refused: Option<(NoRedo, Vec<u64>)>,
+    pub refused: Option<(NoRemake, Vec<u64>)>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -5,29 +5,29 @@ use crate::base::limits::LIVE_JOBS_MAX;
 use crate::machine::Machine;
 use crate::machine::refusal::Tally;
 use crate::records::command::ResultStatus;
-use crate::records::command::{ActRefusal, Amend, Reply, Rerun};
+use crate::records::command::{ActRefusal, Amend, Reply, RetryCommand};
 use crate::records::effect::Effects;
 use crate::records::ended::EndedTask;
 use crate::records::job::{EndedJob, Job, Reason};
 use crate::records::plan::Stage;
-use crate::records::redo::CHANGES_MAX;
+use crate::records::remake::CHANGES_MAX;
 use crate::records::rows::{self, Row};
 use crate::records::task::Task;
 use bytes::Bytes;
 use moso_proto::{Code, JobState};
 
 impl Machine {
-    pub(in crate::machine) fn rerun(&mut self, rerun: Rerun, effects: &mut Effects) -> Reply {
-        let Rerun { round, task, ended, mut jobs, attempts, actor, amend, outputs } = rerun;
+    pub(in crate::machine) fn retry(&mut self, retry: RetryCommand, effects: &mut Effects) -> Reply {
+        let RetryCommand { round, task, ended, mut jobs, attempts, actor, amend, outputs } = retry;
         let earlier: Vec<EndedJob> = jobs.iter().map(|(job, _)| job.clone()).collect();
-        self.more_for_rerun(task, ended.as_ref().map(|ended| &ended.0), &mut jobs);
+        self.more_for_retry(task, ended.as_ref().map(|ended| &ended.0), &mut jobs);
         for (job, _) in &mut jobs {
             job.go_home();
             amend.iter().for_each(|amend| amend.apply_to(job));
         }
         let ended = ended.filter(|_| !self.tasks.contains_key(&task));
         if let Err(refusal) =
-            self.check_rerun(round, task, ended.as_ref().map(|ended| &ended.0), &jobs, amend.as_deref())
+            self.check_retry(round, task, ended.as_ref().map(|ended| &ended.0), &jobs, amend.as_deref())
         {
             return Reply::Refused(refusal);
         }
@@ -98,18 +98,18 @@ impl Machine {
         tally.reply()
     }
 
-    pub(in crate::machine) fn rerun_all(
+    pub(in crate::machine) fn retry_all(
         &mut self,
         not_before_ms: u64,
-        tasks: Vec<Rerun>,
+        tasks: Vec<RetryCommand>,
         effects: &mut Effects,
     ) -> Reply {
-        if let Err(refusal) = tasks.iter().try_for_each(|rerun| self.check_round(rerun.round)) {
+        if let Err(refusal) = tasks.iter().try_for_each(|retry| self.check_round(retry.round)) {
             return Reply::Refused(refusal);
         }
         self.now_ms = not_before_ms.clamp(self.now_ms, self.now_ms.saturating_add(1));
         let verdicts =
-            tasks.into_iter().map(|rerun| match self.rerun(Rerun { round: self.rounds, ..rerun }, effects) {
+            tasks.into_iter().map(|retry| match self.retry(RetryCommand { round: self.rounds, ..retry }, effects) {
                 Reply::Refused(refusal) => ResultStatus::Refused(refusal.code),
                 _ => ResultStatus::Accepted,
             });
@@ -117,7 +117,7 @@ impl Machine {
     }
 
     fn check_round(&self, round: u64) -> Result<(), Refusal> {
-        if self.level.reruns_jobs() && round == self.rounds {
+        if self.level.retries_jobs() && round == self.rounds {
             return Ok(());
         }
         let message = "the request conflicted with a concurrent retry of other jobs: try again";
@@ -137,7 +137,7 @@ impl Machine {
             && (step.first()..).take(plan.policy.scouts as usize).all(is_back)
     }
 
-    fn check_rerun(
+    fn check_retry(
         &self,
         round: u64,
         task: u64,
@@ -221,7 +221,7 @@ impl Machine {
             task.position(old.seq).is_some_and(|at| !task.is_unmade(at)) && self.jobs.get(old.seq).is_none();
         let is_counted = old.state.is_final() && task.counts[old.state as usize] > 0;
         let is_dropped = task.position(old.seq).is_some_and(|at| task.is_dropped(at));
-        let may_run = is_counted && !is_dropped && (old.state != JobState::Finished || self.can_redo(task, old.seq));
+        let may_run = is_counted && !is_dropped && (old.state != JobState::Finished || self.can_remake(task, old.seq));
         let children: Vec<u64> = match (task.deps(), task.position(old.seq)) {
             (Some(deps), Some(at)) => deps.children(at).map(|child| task.first() + u64::from(child)).collect(),
             _ => Vec::new(),
@@ -246,9 +246,9 @@ impl Machine {
         (job.priority, job.attempt, job.session) = (old.priority, old.attempt, old.session);
         job.last_attempt = old.attempt.saturating_add(attempts).min(self.level.leases_max());
         job.leased_ms = old.leased_ms.min(self.now_ms);
-        self.note_redo(&mut job, old.state);
+        self.note_remake(&mut job, old.state);
         self.jobs.insert(job);
-        self.note_rerun(old.seq, old.attempt);
+        self.note_retry(old.seq, old.attempt);
         self.classes.counts_mut(class)[JobState::Waiting as usize] += 1;
         self.tasks.recount(task_seq, old.state, JobState::Waiting);
         if !self.tasks[&task_seq].array {
@@ -273,7 +273,7 @@ impl Machine {
         let position = task.position(seq).expect("the job is the task's");
         let unmet = task.deps().map_or(0, |deps| deps.parents(position).filter(lives).count());
         // A job that was started early must not wait for its original start time now.
-        let has_run = self.level.reruns_at_once() && self.jobs.get(seq).is_some_and(|job| job.attempt > 0);
+        let has_run = self.level.retries_at_once() && self.jobs.get(seq).is_some_and(|job| job.attempt > 0);
         let ready_ms = if has_run && task.role.is_none() { self.now_ms } else { task.not_before_ms.max(self.now_ms) };
         let job = self.jobs.edit(seq).expect("the caller holds a live job");
         (job.unmet, job.ready_ms) = (unmet as u32, ready_ms);

@@ -2,14 +2,14 @@
 
 mod call;
 mod plan;
-mod redo;
+mod remake;
 
-pub use call::{Amendment, Force, Priorities, RerunCall, RerunReply, StepPriorities};
+pub use call::{Amendment, Force, Priorities, RetryCall, RetryReply, StepPriorities};
 pub use plan::{Storage, Window};
-pub use redo::NoRedo;
+pub use remake::NoRemake;
 
 use crate::base::limits::{COMMAND_JOBS_MAX, LEASES_MAX};
-use crate::records::command::Rerun;
+use crate::records::command::RetryCommand;
 use crate::records::ended::EndedTask;
 use crate::records::job::{EndedJob, Reason, Report, StepOf};
 use crate::records::ranges::Ranges;
@@ -31,7 +31,7 @@ pub struct ArchivedTask {
     pub step: u64,
     /// Whether some of its jobs have not ended.
     pub lives: bool,
-    /// Jobs that may be chosen, by position: the unsuccessful ones, and those that [`redo`](Self::redo) has added.
+    /// Jobs that may be chosen, by position: the unsuccessful ones, and those that [`remake`](Self::remake) has added.
     pub jobs: BTreeMap<u32, EndedJob>,
     pub(crate) finished: BTreeMap<u32, EndedJob>,
     /// Positions of the array jobs that have ended without a record.
@@ -114,12 +114,12 @@ impl ArchivedTask {
         attempts: u32,
         actor: &str,
         body: impl Fn(u64) -> Result<Option<Bytes>, E>,
-    ) -> Result<(Rerun, usize, Vec<u64>), E> {
+    ) -> Result<(RetryCommand, usize, Vec<u64>), E> {
         let task = self.step();
         let shared = if task.array && !self.lives { body(task.seq)? } else { Some(Bytes::new()) };
-        let (mut rerun, mut bytes, mut gone) = (Vec::new(), 0, Vec::new());
+        let (mut retry, mut bytes, mut gone) = (Vec::new(), 0, Vec::new());
         for job in jobs.iter().filter_map(|at| self.jobs.get(at)) {
-            if rerun.len() == COMMAND_JOBS_MAX || bytes >= BYTES_MAX {
+            if retry.len() == COMMAND_JOBS_MAX || bytes >= BYTES_MAX {
                 break;
             }
             let body = if task.array { shared.clone().map(|_| Bytes::new()) } else { body(job.job.seq)? };
@@ -131,23 +131,23 @@ impl ArchivedTask {
             let report = Report { details: log_of(&job.report.details), ..job.report.clone() };
             let errors: usize = report.errors.iter().map(|(source, _, text)| source.len() + text.len()).sum();
             bytes += body.len() + errors + report.output.len() + report.details.len() + 256;
-            rerun.push((EndedJob { report, ..job.clone() }, body));
+            retry.push((EndedJob { report, ..job.clone() }, body));
         }
         // The bodies of a workflow stay in the store.
         let shared = shared.filter(|_| task.role.is_none()).unwrap_or_default();
         let ended = (!self.lives).then(|| Box::new((self.task.clone(), shared)));
-        let count = rerun.len();
-        let rerun = Rerun {
+        let count = retry.len();
+        let retry = RetryCommand {
             round: self.round,
             task: task.seq,
             ended,
-            jobs: rerun,
+            jobs: retry,
             attempts,
             actor: actor.into(),
             amend: None,
             outputs: Ranges::default(),
         };
-        Ok((rerun, count, gone))
+        Ok((retry, count, gone))
     }
 }
 

@@ -2,14 +2,14 @@
 //! between, the command changes nothing, and the caller repeats the call.
 
 use super::notices;
-use crate::local_shards::calls::{AmendTask, Amendment, RerunCall, RerunReply};
+use crate::local_shards::calls::{AmendTask, Amendment, RetryCall, RetryReply};
 use crate::local_shards::local::LocalShards;
 use crate::local_shards::query::window::{self, Live};
 use crate::local_shards::query::{ShardCall, ShardQuery, on_disk};
 use bytes::Bytes;
 use moso_base::error::Error;
 use moso_proto::Code;
-use moso_queue::leader::rerun::{Storage, Window};
+use moso_queue::leader::retry::{Storage, Window};
 use moso_queue::records::command::{Command, Reply};
 use moso_queue::{ArchivedTask, Fault};
 use std::ops::Range;
@@ -28,33 +28,33 @@ impl Storage for Live {
 async fn run(
     local: &LocalShards,
     shard: u16,
-    call: RerunCall,
+    call: RetryCall,
     amendment: Option<Amendment>,
-) -> Result<RerunReply, Fault> {
+) -> Result<RetryReply, Fault> {
     let _turn = window::turn(local, shard).await;
     let live = window::live(local, shard, call.task, call.from).await?;
     let plan = move || {
         let (archived, window) = archived(&live, &call)?;
         archived.plan(&call, amendment, window, &live)
     };
-    let (reply, rerun) = on_disk(plan).await?;
-    let Some(mut rerun) = rerun else { return Ok(reply) };
+    let (reply, retry) = on_disk(plan).await?;
+    let Some(mut retry) = retry else { return Ok(reply) };
     // Without jobs, the command only changes the task, which may be what lets a full cluster drain.
-    if !rerun.jobs.is_empty() {
+    if !retry.jobs.is_empty() {
         local.admit_work(shard)?;
     }
-    if let Some(ended) = &mut rerun.ended {
+    if let Some(ended) = &mut retry.ended {
         notices::add_to(&mut ended.0, local, shard).await?;
     }
     metrics::counter!("moso_retry_commands_total").increment(1);
-    match local.command(shard, Command::Rerun(Box::new(rerun)).to_bytes().into()).await? {
+    match local.command(shard, Command::Retry(Box::new(retry)).to_bytes().into()).await? {
         Reply::Acted { .. } => Ok(reply),
         other => Err(Fault::new(Code::Internal, format!("unexpected answer: {other:?}"))),
     }
 }
 
 /// Reads the archive's part of a task.
-fn archived(live: &Live, call: &RerunCall) -> Result<(ArchivedTask, Window), Fault> {
+fn archived(live: &Live, call: &RetryCall) -> Result<(ArchivedTask, Window), Fault> {
     let gone = || Fault::new(Code::NotFound, "the task has expired from the archive");
     let window = live.read(|_| !call.ended_ms.is_empty())?.ok_or_else(gone)?;
     // The archive may keep a workflow longer than its rows.
@@ -64,14 +64,14 @@ fn archived(live: &Live, call: &RerunCall) -> Result<(ArchivedTask, Window), Fau
     live.decode(window)
 }
 
-impl ShardCall for RerunCall {
-    async fn run(self, asked: ShardQuery<'_>) -> Result<RerunReply, Fault> {
+impl ShardCall for RetryCall {
+    async fn run(self, asked: ShardQuery<'_>) -> Result<RetryReply, Fault> {
         run(asked.local, asked.shard, self, None).await
     }
 }
 
 impl ShardCall for AmendTask {
-    async fn run(self, asked: ShardQuery<'_>) -> Result<RerunReply, Fault> {
-        run(asked.local, asked.shard, self.rerun, Some(self.amendment)).await
+    async fn run(self, asked: ShardQuery<'_>) -> Result<RetryReply, Fault> {
+        run(asked.local, asked.shard, self.retry, Some(self.amendment)).await
     }
 }

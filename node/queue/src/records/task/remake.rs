@@ -1,16 +1,16 @@
-//! A step's finished jobs that [run again](crate::records::redo), and its stale jobs.
+//! A step's finished jobs that [run again](crate::records::remake), and its stale jobs.
 
 use super::Task;
-use crate::records::redo::{Redo, Revised};
+use crate::records::remake::{RemakeState, Revised};
 
 impl Task {
-    pub(crate) fn redo(&self) -> Option<&Redo> {
-        self.plan.as_ref()?.progress.redo.as_deref()
+    pub(crate) fn remake(&self) -> Option<&RemakeState> {
+        self.plan.as_ref()?.progress.remake.as_deref()
     }
 
     /// Only for steps.
-    pub(crate) fn redo_mut(&mut self) -> &mut Redo {
-        self.plan.as_mut().expect("a step has a plan").progress.redo.get_or_insert_default()
+    pub(crate) fn remake_mut(&mut self) -> &mut RemakeState {
+        self.plan.as_mut().expect("a step has a plan").progress.remake.get_or_insert_default()
     }
 
     pub(crate) fn revised(&self) -> Option<&Revised> {
@@ -34,22 +34,22 @@ impl Task {
 
     /// Number of a step's jobs that have ever finished. Unlike [`finished`](Self::finished), it never falls.
     pub fn outputs(&self) -> u32 {
-        self.finished().saturating_add(self.redo().map_or(0, |redo| redo.unfinished.count()))
+        self.finished().saturating_add(self.remake().map_or(0, |remake| remake.unfinished.count()))
     }
 
     /// Number of stale jobs.
     pub fn stale(&self) -> u32 {
-        self.redo().map_or(0, |redo| redo.stale.count())
+        self.remake().map_or(0, |remake| remake.stale.count())
     }
 
     pub fn is_stale(&self, job: u64) -> bool {
-        self.redo().zip(self.position(job)).is_some_and(|(redo, at)| redo.stale.contains(at))
+        self.remake().zip(self.position(job)).is_some_and(|(remake, at)| remake.stale.contains(at))
     }
 
     /// Returns the number for the output of a job that was just counted as finished, unless it has one already.
     pub(crate) fn number_output(&mut self, job: u64) -> Option<u32> {
         let at = self.position(job)?;
-        let has_number = self.redo().is_some() && self.redo_mut().unfinished.remove(at..at + 1);
+        let has_number = self.remake().is_some() && self.remake_mut().unfinished.remove(at..at + 1);
         (!has_number).then(|| self.outputs() - 1)
     }
 }

@@ -13,7 +13,7 @@ pub const RANGES_MAX: usize = 10_000;
 
 /// The part of a step's record. The sets hold positions of jobs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Redo {
+pub struct RemakeState {
     /// Jobs whose output has a number, but that have not finished since they were retried.
     pub unfinished: Ranges,
     pub stale: Ranges,

@@ -1,4 +1,4 @@
-//! The consequences of finished jobs that [run again](crate::records::redo).
+//! The consequences of finished jobs that [run again](crate::records::remake).
 
 use crate::base::error::Refusal;
 use crate::machine::Machine;
@@ -7,7 +7,7 @@ use crate::records::effect::Effects;
 use crate::records::ended::EndedTask;
 use crate::records::job::{EndedJob, Job};
 use crate::records::ranges::Ranges;
-use crate::records::redo::{RANGES_MAX, Remade};
+use crate::records::remake::{RANGES_MAX, Remade};
 use crate::records::task::Task;
 use crate::records::workflow::{Reopened, Stop};
 use bytes::Bytes;
@@ -61,17 +61,18 @@ impl Machine {
     }
 
     /// Whether a finished job of a live task or step can run again.
-    pub(crate) fn can_redo(&self, task: &Task, job: u64) -> bool {
-        let is_unfinished = task.redo().zip(task.position(job)).is_some_and(|(redo, at)| redo.unfinished.contains(at));
-        self.level.redoes_finished_jobs()
+    pub(crate) fn can_remake(&self, task: &Task, job: u64) -> bool {
+        let is_unfinished =
+            task.remake().zip(task.position(job)).is_some_and(|(remake, at)| remake.unfinished.contains(at));
+        self.level.remakes_finished_jobs()
             && task.array
             && !is_unfinished
             && matches!(task.role, None | Some(Role::Work | Role::Merge))
-            && self.steps(task.seq).is_none_or(|steps| steps.can_redo())
+            && self.steps(task.seq).is_none_or(|steps| steps.can_remake())
     }
 
     /// Updates the step of a job that has just come back from the state `was`.
-    pub(crate) fn note_redo(&mut self, job: &mut Job, was: JobState) {
+    pub(crate) fn note_remake(&mut self, job: &mut Job, was: JobState) {
         let had_finished = was == JobState::Finished;
         if !had_finished && !self.tasks[&job.task].is_stale(job.seq) {
             return;
@@ -80,7 +81,7 @@ impl Machine {
         self.make_fresh(job.task, job.seq);
         if let Some(step) = self.tasks.edit_if(job.task, |task| had_finished && task.role.is_some()) {
             let at = step.position(job.seq).expect("the job is the step's");
-            step.redo_mut().unfinished.insert(at..at + 1);
+            step.remake_mut().unfinished.insert(at..at + 1);
         }
     }
 
@@ -124,7 +125,7 @@ impl Machine {
             }
         }
         self.mark_readers((task, Role::Work), &remade.outputs, is_owed, effects);
-        self.tasks.edit(task).expect("a live workflow has its steps").redo_mut().parent_round = remade.round;
+        self.tasks.edit(task).expect("a live workflow has its steps").remake_mut().parent_round = remade.round;
         Reply::Done
     }
 
@@ -144,7 +145,7 @@ impl Machine {
     /// Marks the jobs of a step at these positions, except those that have yet to start.
     pub(crate) fn mark_stale(&mut self, seq: u64, positions: &Ranges) {
         let step = &self.tasks[&seq];
-        let mut stale = step.redo().map(|redo| redo.stale.clone()).unwrap_or_default();
+        let mut stale = step.remake().map(|remake| remake.stale.clone()).unwrap_or_default();
         stale.cover(positions, RANGES_MAX);
         stale.remove(step.jobs..u32::MAX);
         step.dropped().iter().flat_map(|jobs| jobs.iter()).for_each(|range| _ = stale.remove(range));
@@ -157,7 +158,7 @@ impl Machine {
                 self.jobs.edit(job).expect("just listed").session = NO_SESSION;
             }
         }
-        self.tasks.edit(seq).expect("just looked at").redo_mut().stale = stale;
+        self.tasks.edit(seq).expect("just looked at").remake_mut().stale = stale;
         self.touch(seq);
     }
 }

@@ -1,8 +1,8 @@
-//! Answers a [`RerunCall`] from the records of a task and its ended jobs.
+//! Answers a [`RetryCall`] from the records of a task and its ended jobs.
 
-use super::{Amendment, ArchivedTask, Force, RerunCall, RerunReply};
+use super::{Amendment, ArchivedTask, Force, RetryCall, RetryReply};
 use crate::ClassKey;
-use crate::records::command::{Amend, Rerun, Revision};
+use crate::records::command::{Amend, RetryCommand, Revision};
 use crate::records::job::EndedJob;
 use crate::records::ranges::Ranges;
 use crate::{Fault, Task};
@@ -38,7 +38,7 @@ impl Window {
     }
 }
 
-impl RerunCall {
+impl RetryCall {
     /// Whether a task or step may have selected jobs. These can be in other queues and shares than their task.
     pub fn may_select(&self, step: &Task, class: &ClassKey) -> bool {
         let has_jobs =
@@ -68,17 +68,17 @@ impl ArchivedTask {
     /// The amendment does not fit the task, or the storage has failed.
     pub fn plan(
         mut self,
-        call: &RerunCall,
+        call: &RetryCall,
         amendment: Option<Amendment>,
         window: Window,
         storage: &impl Storage,
-    ) -> Result<(RerunReply, Option<Rerun>), Fault> {
+    ) -> Result<(RetryReply, Option<RetryCommand>), Fault> {
         if call.remakes {
             return self.plan_remake(call, window, storage);
         }
         let step = self.step().clone();
-        let refused = self.redo(|job| call.selects(job, &step, window)).err();
-        let (mut reply, rerun) = self.next_batch(call, window, storage)?;
+        let refused = self.remake(|job| call.selects(job, &step, window)).err();
+        let (mut reply, retry) = self.next_batch(call, window, storage)?;
         // The next call reports the jobs from its own position on.
         reply.refused = refused.map(|(reason, mut jobs)| {
             jobs.retain(|&job| reply.next.is_none_or(|next| job < step.first() + u64::from(next)));
@@ -101,29 +101,29 @@ impl ArchivedTask {
         // Without a change, the command is a retry, which also lets a live downstream task read on.
         let mut amend = amend.filter(|amend| force != Force::Always || *amend != Amend::default()).map(Box::new);
         // Most retries concern neither outputs nor a goal, and their commands stay small.
-        if !rerun.outputs.is_empty() || !rerun.jobs.is_empty() && step.reached_goal() > 0 {
+        if !retry.outputs.is_empty() || !retry.jobs.is_empty() && step.reached_goal() > 0 {
             amend.get_or_insert_default().revision.get_or_insert_default();
         }
-        let is_proposed = !call.dry_run && (is_forced || !rerun.jobs.is_empty());
-        Ok((reply, is_proposed.then_some(Rerun { amend, ..rerun })))
+        let is_proposed = !call.dry_run && (is_forced || !retry.jobs.is_empty());
+        Ok((reply, is_proposed.then_some(RetryCommand { amend, ..retry })))
     }
 
     /// Reruns the owed jobs of a window, and gives up on those that cannot run, so that their task can end.
     fn plan_remake(
         mut self,
-        call: &RerunCall,
+        call: &RetryCall,
         window: Window,
         storage: &impl Storage,
-    ) -> Result<(RerunReply, Option<Rerun>), Fault> {
+    ) -> Result<(RetryReply, Option<RetryCommand>), Fault> {
         let step = self.step().clone();
         let is_due = self.lives && self.task.steps().is_some_and(|steps| steps.may_remake(&step));
         let Some(mut owed) = step.revised().filter(|_| is_due).map(|revised| revised.owed.clone()) else {
-            return Ok((RerunReply { now_ms: window.now_ms, ..RerunReply::default() }, None));
+            return Ok((RetryReply { now_ms: window.now_ms, ..RetryReply::default() }, None));
         };
         let ended = Vec::from_iter(self.jobs.keys().chain(self.finished.keys()).copied());
         // Too many jobs may be running again already. Then the others stay owed.
-        let must_wait = self.redo(|job| call.selects(job, &step, window)).is_err();
-        let (mut reply, rerun) = self.next_batch(call, window, storage)?;
+        let must_wait = self.remake(|job| call.selects(job, &step, window)).is_err();
+        let (mut reply, retry) = self.next_batch(call, window, storage)?;
         let covered = call.from..reply.next.unwrap_or(step.jobs);
         let settled: Ranges = match step.is_live() {
             true if must_wait => Ranges::default(),
@@ -135,10 +135,10 @@ impl ArchivedTask {
         };
         owed.remove(0..covered.end);
         reply.next = owed.iter().next().map(|range| range.start);
-        let is_proposed = !settled.is_empty() || !rerun.jobs.is_empty();
+        let is_proposed = !settled.is_empty() || !retry.jobs.is_empty();
         let revision = Some(Revision { settled: Some(settled), ..Revision::default() });
         let amend = Some(Box::new(Amend { revision, ..Amend::default() }));
-        Ok((reply, is_proposed.then_some(Rerun { amend, ..rerun })))
+        Ok((reply, is_proposed.then_some(RetryCommand { amend, ..retry })))
     }
 
     fn has_applied(&self, amend: &Amend) -> bool {
@@ -149,20 +149,20 @@ impl ArchivedTask {
     /// Chooses as many jobs as fit into one command.
     fn next_batch(
         &self,
-        call: &RerunCall,
+        call: &RetryCall,
         window: Window,
         storage: &impl Storage,
-    ) -> Result<(RerunReply, Rerun), Fault> {
+    ) -> Result<(RetryReply, RetryCommand), Fault> {
         let step = self.step();
         let seqs = |positions: &[u32]| positions.iter().map(|&at| step.first() + u64::from(at)).collect();
         let next = (window.end < step.jobs).then_some(window.end);
-        let mut reply = RerunReply { now_ms: window.now_ms, next, ..RerunReply::default() };
-        let (chosen, mut rerun, count) = loop {
+        let mut reply = RetryReply { now_ms: window.now_ms, next, ..RetryReply::default() };
+        let (chosen, mut retry, count) = loop {
             let chosen = self.choose(&reply.gone, |job| call.selects(job, step, window));
-            let (rerun, count, gone) =
+            let (retry, count, gone) =
                 self.command(&chosen.jobs, call.attempts, &call.actor, |seq| storage.body(seq))?;
             if gone.is_empty() {
-                break (chosen, rerun, count);
+                break (chosen, retry, count);
             }
             reply.gone.extend(gone);
         };
@@ -171,9 +171,9 @@ impl ArchivedTask {
             for ended in chosen.jobs.iter().filter_map(|at| self.jobs.get(at)) {
                 reply.priorities.add(ended.key.share, ended.job.priority);
             }
-            return Ok((reply, rerun));
+            return Ok((reply, retry));
         }
-        self.find_outputs(&mut rerun, |keys| storage.values(keys))?;
+        self.find_outputs(&mut retry, |keys| storage.values(keys))?;
         reply.jobs.truncate(count);
         if let Some(&next) = chosen.jobs.get(count) {
             // In a task whose jobs may depend on each other, the next call selects from the start again.
@@ -182,6 +182,6 @@ impl ArchivedTask {
                 (reply.blocked, reply.gone) = Default::default();
             }
         }
-        Ok((reply, rerun))
+        Ok((reply, retry))
     }
 }
