@@ -23,6 +23,7 @@ const READS_AT_ONCE: usize = 16;
 
 type Latest = Option<Result<TaskView>>;
 pub(crate) type Watch = watch::Receiver<Latest>;
+type Caller = (watch::Sender<Latest>, Arc<()>);
 type Arrival = (u64, watch::Sender<Latest>);
 
 /// Where the views of tasks come from.
@@ -81,7 +82,7 @@ pub(crate) fn is_last(view: &Result<TaskView>) -> bool {
 struct Poller<S> {
     source: S,
     /// Callers join only between reads. One who has just retried a task therefore never gets its previous end.
-    watched: BTreeMap<u64, Vec<(watch::Sender<Latest>, Arc<()>)>>,
+    watched: BTreeMap<u64, Vec<Caller>>,
     callers: Arc<()>,
 }
 

@@ -33,8 +33,7 @@ async fn a_unique_key_is_private_and_held_until_its_task_ends() {
     assert!(verdict.contains("asked to run again later"), "{verdict}");
     assert!(anna.submit(submission()).await.unwrap().duplicate);
 
-    let selector = Some(Selector { tasks: vec![task], ..Selector::default() });
-    let again = selector.unwrap();
+    let again = Selector { tasks: vec![task], ..Selector::default() };
     anna.retry(again.clone()).await.unwrap();
     let lease = take_one(&mut session, "Q").await;
     report(&mut session, vec![failure(&lease, 1, "broken")]).await;

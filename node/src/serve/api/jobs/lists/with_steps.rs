@@ -47,7 +47,7 @@ impl JobsApi {
         };
         let shards: Vec<u16> = scope.filters.keys().copied().collect();
         let merge = Merge::<(Found, u16)> { at_once: shards.len().max(1), shards, limit, order: |a, b| b.cmp(a) };
-        let found = merge.page(|shard, count| read(shard, count)).await?;
+        let found = merge.page(&read).await?;
         cursor.extend(found.iter().map(|(found, shard)| (*shard, (found.ended_ms, found.seq))));
         let (mut tasks, meta) = (self.views(&found).await?, self.meta());
         tasks.retain(|task| {
