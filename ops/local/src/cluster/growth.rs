@@ -115,7 +115,7 @@ impl LocalCluster {
         for node in unknown {
             match client.put_object(kind::NODE, &node.to_string(), &self.object(node)?, None).await {
                 // A number is never used twice.
-                Err(Error::Refused { code: Code::Invalid, .. }) => self.kill(node)?,
+                Err(Error::Refused { code: Code::NumberRetired, .. }) => self.kill(node)?,
                 admitted => drop(admitted.map_err(failed)?),
             }
         }
