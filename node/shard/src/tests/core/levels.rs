@@ -212,11 +212,11 @@ fn founders() -> (Vec<(u32, Node)>, ShardTable) {
 #[test]
 fn the_meta_group_of_an_old_cluster_logs_the_level_after_its_tail() {
     let (nodes, shards) = founders();
-    let (kind, name, json, author) = ("quota".into(), "ann".into(), "{}".into(), "op".into());
+    let (kind, name, json, author) = ("outages".into(), "Q".into(), "{}".into(), "op".into());
     let too_early = MetaCommand::Put { kind, name, json, expected_version: None, author };
     let meta = Meta::leader(&[MetaCommand::Bootstrap { cluster: "old".into(), nodes, shards }, too_early]);
     let core = meta.group.core_ref();
-    assert_eq!((core.serves(), core.state().level(), core.state().get("quota", "ann")), (true, LEVEL, None));
+    assert_eq!((core.serves(), core.state().level(), core.state().get("outages", "Q")), (true, LEVEL, None));
 }
 
 #[test]
