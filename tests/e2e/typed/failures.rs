@@ -80,8 +80,13 @@ async fn commands_select_by_kind_and_release_only_held_jobs() {
     let (cluster, queue) = single_node().await;
     fail(&queue, &["declined"; 2]).await;
     let later = queue.enqueue(Echo("later".into())).delay(HOUR).await.unwrap();
-    let empty = ["--connect", &cluster.nodes.addrs()[0], "delete", "--queue", "", "--state", "failed"];
-    assert!(run(tokio::process::Command::new(program("moso")).args(empty)).await.stderr.contains("--queue is empty"));
+    for action in ["delete", "kill", "hold", "release", "retry"] {
+        for option in ["--queue", "--owner", "--group", "--share", "--label"] {
+            let empty = ["--connect", &cluster.nodes.addrs()[0], action, option, "", "--state", "failed"];
+            let ran = run(tokio::process::Command::new(program("moso")).args(empty)).await;
+            ran.refused(&[&format!("{option} is empty")]);
+        }
+    }
     for (line, expected) in [
         ("queue show jobs", "--kind invoice --by-failure"),
         ("jobs --kind invoice --by-failure", "declined"),

@@ -147,10 +147,7 @@ impl Act {
                     .await
                     .map(drop);
             }
-            Act::Delete { target, force } => {
-                target.filter.refuse_empty_names()?;
-                (target, Action::Delete(v1::Delete { force }))
-            }
+            Act::Delete { target, force } => (target, Action::Delete(v1::Delete { force })),
             Act::Hold { target, reason } => (target, Action::Hold(v1::Hold { reason })),
             Act::Release { target, now, held: _ } => (target, Action::Release(v1::Release { now })),
             Act::Move { target, to } => (target, Action::Move(v1::Move { queue: to })),

@@ -193,7 +193,7 @@ fn batch_job(text: &str) -> Result<String, &'static str> {
 
 impl Filter {
     /// An empty name, such as that from an unset shell variable, matches all jobs.
-    pub fn refuse_empty_names(&self) -> Result<(), Usage> {
+    fn refuse_empty_names(&self) -> Result<(), Usage> {
         let names = [
             ("queue", &self.queue),
             ("owner", &self.owner),
@@ -209,6 +209,9 @@ impl Filter {
 
     /// `changes`: the jobs are to be acted on, so a name must leave no doubt.
     pub async fn selector(&self, client: &Client, changes: bool) -> Result<Selector> {
+        if changes {
+            self.refuse_empty_names()?;
+        }
         let mut jobs: Vec<u64> =
             self.jobs.iter().cloned().flatten().map(|id| last::job_for(client, id, changes)).collect::<Result<_>>()?;
         let (mut tasks, mut has_indices) = (Vec::new(), false);
