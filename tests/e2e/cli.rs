@@ -120,7 +120,7 @@ async fn jobs(moso: &Moso) -> u64 {
     let cut = moso.run(&format!("--output json jobs --task {task} --limit 7")).await;
     assert!(cut.stderr.contains("and more: raise --limit"), "{cut:?}");
     let counted = moso.both("jobs --queue Q --count").await;
-    assert_eq!((&counted[0]["state"], &counted[0]["jobs"]), (&"activated".into(), &20.into()));
+    assert_eq!((&counted[0]["state"], &counted[0]["jobs"]), (&"ready".into(), &20.into()));
     let why = moso.both(&format!("explain {first}")).await;
     assert!(why["verdict"].as_str().unwrap().contains("workers"), "{why}");
     assert_eq!(why["cause"], "no_workers");

@@ -10,7 +10,12 @@ pub type Condition = (String, String);
 pub fn plain((column, value): Condition) -> Result<Condition, String> {
     let column = column.trim().to_lowercase();
     let value = match column.as_str() {
-        "state" if let Ok([state]) = states::of_jobs(&value).as_deref() => state.to_string(),
+        "state"
+            if let Ok([state]) = states::of_jobs(&value).as_deref()
+                && state.is_final() =>
+        {
+            state.to_string()
+        }
         "day" => day(value.trim(), text::now_ms())?,
         "hour" => value.trim().trim_end_matches(":00").replace('T', " "),
         _ => value,

@@ -142,7 +142,7 @@ async fn every_count_equals_the_list_that_it_leads_to() {
         assert_eq!(listed(heading).await.to_string(), jobs, "{heading}");
     }
     let counts = json(&cluster, "jobs --queue Q --count").await;
-    assert_eq!(counts.as_array().unwrap().len(), 9, "{counts}");
+    assert_eq!(counts.as_array().unwrap().len(), 10, "{counts}");
     assert_eq!(counts, json(&cluster, "jobs --queue Q --count --limit 100").await, "counters and the list agree");
     assert_eq!(counts, json(&cluster, "jobs --owner ann --count").await);
     for count in counts.as_array().unwrap() {

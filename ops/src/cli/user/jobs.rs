@@ -18,9 +18,8 @@ use moso_client::{Client, Code};
 use moso_data::JobFiles;
 use moso_data::outputs::Outputs;
 use moso_overview::names;
-use moso_proto::JobState;
-use moso_proto::ListOrder;
 use moso_proto::v1::{Attempt, Explanation, JobView, ListRequest, Selector, TaskView, WaitCause};
+use moso_proto::{JobStage, JobState, ListOrder};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -335,19 +334,21 @@ impl Jobs {
     }
 
     async fn count(&self, client: &Client, selector: Selector, out: &Output) -> Result<()> {
-        let mut counts: BTreeMap<JobState, u64> = BTreeMap::new();
+        let mut counts: BTreeMap<(JobStage, &str), u64> = BTreeMap::new();
         // Counters know no limit, and need all shards.
         let (stages, others) = match self.limit.is_some() || self.partial.is_set() {
             true => (BTreeMap::new(), Some(selector.clone())),
             false => client.count_stages(selector.clone()).await?,
         };
-        stages.into_iter().for_each(|(stage, jobs)| *counts.entry(stage.state()).or_default() += jobs);
+        counts.extend(stages.into_iter().map(|(stage, jobs)| ((stage, stage.name()), jobs)));
         let has_all_phases = selector.states.is_empty() || selector.states.iter().any(|word| word == "running");
-        let name = |state: JobState| if has_all_phases { state.counted_as() } else { state };
         let mut jobs = futures::stream::iter(others).flat_map(|others| client.stream_jobs(others));
         let mut counted = jobs.by_ref().take(self.limit.map_or(usize::MAX, |limit| limit as usize));
         while let Some(job) = counted.try_next().await? {
-            job.state.parse().into_iter().for_each(|state| *counts.entry(name(state)).or_default() += 1);
+            let state: JobState = job.state.parse()?;
+            let stage = JobStage::of(state, job.attempt);
+            let word = if state.is_leased() && !has_all_phases { state.name() } else { stage.name() };
+            *counts.entry((stage, word)).or_default() += 1;
         }
         if counts.is_empty() {
             check_numbers(client, &selector).await?;
@@ -355,13 +356,13 @@ impl Jobs {
         let more = self.limit.is_some() && jobs.try_next().await?.is_some();
         if !more {
             let listed: u64 =
-                counts.iter().filter(|(state, _)| states::may_be_unstarted(state.name())).map(|(_, jobs)| jobs).sum();
+                counts.iter().filter(|((_, word), _)| states::may_be_unstarted(word)).map(|(_, jobs)| jobs).sum();
             note_unstarted(client, selector, listed).await;
         }
-        let rows: Vec<_> = counts.iter().map(|(state, jobs)| json!({ "state": state, "jobs": jobs })).collect();
+        let rows: Vec<_> = counts.iter().map(|((_, word), jobs)| json!({ "state": word, "jobs": jobs })).collect();
         out.show(&rows, |_| {
             let mut table = Table::new(["STATE", "JOBS"]);
-            counts.iter().for_each(|(state, jobs)| table.row([state, jobs]));
+            counts.iter().for_each(|((_, word), jobs)| table.row([word, jobs]));
             table.render()
         })?;
         match more {
