@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from datetime import datetime, timezone
-from typing import TYPE_CHECKING, Any, Literal, get_args
+from typing import TYPE_CHECKING, Any
 
 from . import _native
 from .awaitables import awaitable, blocking
@@ -16,7 +16,6 @@ if TYPE_CHECKING:
 # The number of jobs that an iteration reads at once.
 PAGE = 1000
 
-State = Literal["scheduled", "retrying", "waiting", "held", "ready", "running", "finished", "failed", "cancelled", "closed"]
 Rows = list[dict[str, Any]]
 
 
@@ -40,10 +39,9 @@ class JobQuery:
     whether a node failure has `interrupted` the counting.
     """
 
-    def __init__(self, queue: _native.Queue, kind: str | None, state: State | None, failure: str | None) -> None:
-        if state is not None and state not in get_args(State):
-            raise ValueError(f"unknown state {state!r}: use one of {', '.join(get_args(State))}")
-        self._queue, self._conditions = queue, json.dumps([kind, state, failure])
+    def __init__(self, queue: _native.Queue, kind: str | None, state: str | Sequence[str] | None, failure: str | None) -> None:
+        words = state.split(",") if isinstance(state, str) else state
+        self._queue, self._conditions = queue, json.dumps([kind, words, failure])
 
     @blocking
     def count(self) -> Request[int]:

@@ -10,7 +10,8 @@ use crate::trace::TraceContext;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use moso_client::typed::JobInfo;
-use moso_client::{JobHandle, JobKind, JobQuery, JobState};
+use moso_client::{JobHandle, JobKind, JobQuery};
+use moso_proto::StateSet;
 use pyo3::prelude::*;
 use serde::{Deserialize, Serialize};
 use serde_json::to_string;
@@ -45,7 +46,10 @@ fn ids(job: &JobHandle<Json>) -> (u64, u64) {
 
 /// The kind, state and failure of the wanted jobs, as a JSON list.
 fn select(queue: &moso_client::Queue, conditions: &str) -> Result<JobQuery> {
-    let (kind, state, failure): (Option<String>, Option<JobState>, Option<String>) = serde_json::from_str(conditions)?;
+    let (kind, words, failure): (Option<String>, Option<Vec<String>>, Option<String>) =
+        serde_json::from_str(conditions)?;
+    let state =
+        words.map(|words| StateSet::parse(&words)).transpose().map_err(|error| Failure::Invalid(error.to_string()))?;
     let query = kind.into_iter().fold(queue.jobs(), JobQuery::kind);
     Ok(failure.into_iter().fold(state.into_iter().fold(query, JobQuery::state), JobQuery::failure))
 }

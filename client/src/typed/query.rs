@@ -1,10 +1,11 @@
 //! Lists, retries, cancels and deletes the jobs of a queue.
 
 use super::counts::{FailureGroup, check_complete, or_empty, time};
-use super::{JobKind, JobState, JobStatus, Queue};
+use super::{JobKind, JobStatus, Queue};
 use crate::{Code, Error, Result};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, future};
+use moso_proto::StateSet;
 use moso_proto::v1::act_request::Action;
 use moso_proto::v1::{self, ActRequest, JobView, Selector};
 use serde::Serialize;
@@ -32,7 +33,7 @@ impl Queue {
 pub struct JobQuery {
     pub(super) queue: Queue,
     kind: Option<String>,
-    state: Option<JobState>,
+    state: Option<StateSet>,
     failure: Option<String>,
 }
 
@@ -78,9 +79,9 @@ impl JobQuery {
         self.kind(K::NAME)
     }
 
-    /// Keeps only the jobs in this state.
-    pub fn state(self, state: JobState) -> Self {
-        JobQuery { state: Some(state), ..self }
+    /// Keeps only the jobs in this [`JobState`](super::JobState), or in any state of a set.
+    pub fn state(self, state: impl Into<StateSet>) -> Self {
+        JobQuery { state: Some(state.into()), ..self }
     }
 
     /// Keeps only the jobs of one of the groups that [`failures`](Self::failures) returns.
@@ -168,8 +169,10 @@ impl JobQuery {
     pub(super) fn selection(&self) -> Result<Selector> {
         if [&self.kind, &self.failure].into_iter().flatten().any(String::is_empty) {
             return Err(Error::invalid("an empty kind or failure cannot be selected"));
+        } else if self.state == Some(StateSet::default()) {
+            return Err(Error::invalid("an empty set of states cannot be selected"));
         }
-        let states = self.state.iter().map(JobState::to_string).collect();
+        let states = self.state.into_iter().flat_map(StateSet::words).map(str::to_owned).collect();
         Ok(Selector {
             queue: self.queue.checked_name()?.into(),
             states,

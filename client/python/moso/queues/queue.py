@@ -122,8 +122,8 @@ class Queue:
         """Returns your job that has this unique key. A job loses its key when it ends."""
         return self._native.find(kind, str(key)).then(lambda job: None if job is None else JobHandle(self._native, kind, *job))
 
-    def jobs(self, kind: str | None = None, *, state: State | None = None, failure: str | None = None) -> JobQuery:
-        """Selects jobs of any owner. `failure` is a value that `JobQuery.failures` has returned."""
+    def jobs(self, kind: str | None = None, *, state: str | Sequence[str] | None = None, failure: str | None = None) -> JobQuery:
+        """Selects jobs of any owner. `state` has one or more words of `--state`. `failure` is a value that `JobQuery.failures` has returned."""
         return JobQuery(self._native, kind, state, failure)
 
     @blocking
