@@ -91,7 +91,7 @@ fn encode_all<K: JobKind>(jobs: impl Iterator<Item = K>) -> Result<Vec<Bytes>> {
     let (expected, mut buffer, mut ranges) = (jobs.size_hint().0, Vec::new(), Vec::new());
     for job in jobs {
         let start = buffer.len();
-        append_payload(&mut buffer, &job)?;
+        append_payload(&mut buffer, &job, format_args!("the job at index {}", ranges.len()))?;
         ranges.push(start..buffer.len());
         if start == 0 {
             buffer.reserve(buffer.len().saturating_mul(expected).min(BATCH_BYTES_MAX));

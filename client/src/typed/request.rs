@@ -10,6 +10,7 @@ use crate::net::submission_id::SubmissionId;
 use bytes::Bytes;
 use moso_proto::v1::{SubmitReply, TaskSpec};
 use moso_proto::{Code, setting};
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -123,32 +124,25 @@ pub(super) fn start_ms(not_before: Duration) -> Result<u64> {
 
 pub(super) fn payload<K: JobKind>(job: &K) -> Result<Bytes> {
     let mut buffer = Vec::with_capacity(128);
-    append_payload(&mut buffer, job)?;
+    append_payload(&mut buffer, job, "the job")?;
     Ok(buffer.into())
 }
 
 /// Encodes a job, and refuses a payload that no cluster accepts. Only the nodes know this cluster's own limit.
-pub(super) fn append_payload<K: JobKind>(buffer: &mut Vec<u8>, job: &K) -> Result<()> {
+pub(super) fn append_payload(buffer: &mut Vec<u8>, job: &impl JobKind, which: impl Display) -> Result<()> {
     let start = buffer.len();
-    super::json::append(buffer, job).map_err(|error| {
-        Error::invalid(format!("cannot encode the payload of a {:?} job as JSON: {error}", K::NAME))
-    })?;
+    super::json::append(buffer, job)
+        .map_err(|error| Error::invalid(format!("cannot encode the payload of {which} as JSON: {error}")))?;
     let (bytes, limit) = ((buffer.len() - start) as u64, &setting::BODY_BYTES_MAX);
     if bytes > limit.max {
-        return Err(too_large::<K>(&format!(
-            "it is {bytes} bytes, but the setting {} allows {} by default and {} at most",
+        let message = format!(
+            "the payload of {which} is too large: it is {bytes} bytes, but the setting {} allows {} by default and {} at \
+             most; store the data elsewhere and enqueue a reference to it",
             limit.name, limit.default, limit.max
-        )));
+        );
+        return Err(Error::Refused { code: Code::TooLarge, message });
     }
     Ok(())
-}
-
-fn too_large<K: JobKind>(detail: &str) -> Error {
-    let message = format!(
-        "the payload of a {:?} job is too large: {detail}; store the data elsewhere and enqueue a reference to it",
-        K::NAME
-    );
-    Error::Refused { code: Code::TooLarge, message }
 }
 
 #[cfg(test)]
