@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import builtins
 import contextlib
 import contextvars
 import gc
 import os
 import signal
 import socket
+import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable
@@ -227,6 +229,23 @@ def test_no_exception_of_a_handler_ends_the_worker(queue: Queue) -> None:
             assert [(await job.status_async())["attempt"] for job in failed] == [2, 2, 2, 1]
             with pytest.raises(moso.JobFailed, match="is a coroutine.*async def"):
                 await (await jobs.enqueue_async("hidden")).output_async()
+
+    asyncio.run(main())
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="exception groups need Python 3.11")
+def test_the_members_of_an_exception_group_decide_the_outcome(queue: Queue) -> None:
+    async def fail(is_mixed: bool, _: moso.Context) -> None:
+        if sys.version_info >= (3, 11):
+            raise builtins.ExceptionGroup("tasks", [moso.PermanentError("declined"), *[OSError("reset")] * is_mixed])
+
+    async def main() -> None:
+        async with serving(queue, new_worker(queue, {"fail": fail})) as jobs:
+            failed = await jobs.enqueue_all_async("fail", [False, True], max_attempts=2, backoff=(0, 0))
+            for job, text, attempts in zip(failed, ["declined", "reset"], [1, 2]):
+                with pytest.raises(moso.JobFailed, match=text):
+                    await job.output_async()
+                assert (await job.status_async())["attempt"] == attempts
 
     asyncio.run(main())
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import builtins
 import contextlib
 import functools
 import inspect
 import json
+import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Any
@@ -111,11 +113,19 @@ class Attempt:
         except (TypeError, ValueError) as error:
             raise PermanentError(f"cannot encode the output of `{self.context.kind}` as JSON: {error}") from error
 
-    def _fail(self, error: BaseException) -> None:
+    def _fail(self, raised: BaseException) -> None:
+        error = _decisive(raised)
         if isinstance(error, RetryAfter):
             # A delay that is not a duration fails the attempt.
             with contextlib.suppress(TypeError, ValueError, OverflowError):
                 self._answer = functools.partial(self._leased.retry_after, duration(error.delay))
                 return
-        log.warning("moso: the handler of job %d raised an exception", self.context.job_id, exc_info=error)
+        log.warning("moso: the handler of job %d raised an exception", self.context.job_id, exc_info=raised)
         self._answer = functools.partial(self._leased.fail, summary(error), isinstance(error, PermanentError))
+
+
+def _decisive(error: BaseException) -> BaseException:
+    """Returns the member of an exception group that decides the outcome. A job fails permanently only if all members say so."""
+    if sys.version_info >= (3, 11) and isinstance(error, builtins.BaseExceptionGroup):
+        return min(map(_decisive, error.exceptions), key=lambda member: isinstance(member, PermanentError))
+    return error
