@@ -12,7 +12,7 @@ from ..client import Client, or_default
 from ..errors import EnqueueAllError
 from ..options import Duration
 from ..periodic import Missed, Overlap, Schedule, encode_timing
-from ..queries import JobQuery, Rows, State, decode_rows
+from ..queries import JobQuery, Rows, decode_rows
 from . import tracing
 from .handles import JobHandle
 from .options import BulkOptions, EnqueueOptions, JobOptions, encode, to_json
