@@ -190,7 +190,7 @@ def test_a_failed_batch_says_which_jobs_exist(queue: Queue) -> None:
         jobs.enqueue_all("echo", [1, float("nan")])
     with pytest.raises(TypeError, match="put it in a list"):
         jobs.enqueue_all("echo", {"one": "payload"})
-    with pytest.raises(moso.EnqueueAllError, match="enqueued 1000 of the jobs.*too large") as raised:
+    with pytest.raises(moso.EnqueueAllError, match="enqueued 1000 of the jobs.*at most 65536.*too_large") as raised:
         jobs.enqueue_all("echo", [*range(1000), "x" * 70_000, 0])
     assert (len(raised.value.enqueued), raised.value.uncertain, type(raised.value.__cause__)) == (1000, 0, moso.Error)
     assert jobs.jobs().cancel()["jobs"] == 1000
