@@ -185,8 +185,8 @@ async fn what_counters_cannot_tell_is_refused() {
     let id = cluster.submit_array(task("Q"), 1).await.task_id;
     let of = |selector| CountRequest { selector: Some(selector), ..CountRequest::default() };
     for (request, reason) in [
-        (of(of_task(id)), "not by ID"),
-        (of(in_state("ready")), "state"),
+        (of(of_task(id)), "not by other conditions"),
+        (of(in_state("ready")), "not by other conditions"),
         (CountRequest { by_owner: true, unsuccessful: true, ..CountRequest::default() }, "only by queue and kind"),
     ] {
         let (code, text) = refusal(cluster.client.count_live(request).await);
