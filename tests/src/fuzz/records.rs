@@ -8,7 +8,7 @@ use moso_queue::machine::check;
 use moso_queue::records::command::{Command, EntryBuilder, read_entry};
 use moso_queue::{Effects, Machine};
 
-pub(super) const KINDS: [&str; 26] = [
+pub(super) const KINDS: [&str; 27] = [
     "job",
     "task",
     "class",
@@ -35,6 +35,7 @@ pub(super) const KINDS: [&str; 26] = [
     "index_entry",
     "index_total",
     "merge_group",
+    "ended_rest",
 ];
 
 /// Reads the bytes as the sample `name`. Each value has one encoding.
