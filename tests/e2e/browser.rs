@@ -1,5 +1,6 @@
 //! The pages in a real browser: people find their way, see what happens and act on jobs, on a phone and in the dark.
 
+mod counts;
 mod desk;
 mod everyday;
 
