@@ -156,11 +156,11 @@ pub(super) async fn as_node(
 
 /// Fails if the node sent anything but a refusal.
 fn refused(answer: &Answer) -> Result<Outcome> {
-    let word = encoded(&Frame::Refused(String::new()));
     // A frame begins with length and checksum. Then comes its kind.
-    match (answer.bytes.get(8), word[8]) {
-        (None, _) => Ok(Outcome::Cut),
-        (Some(kind), refusal) if *kind == refusal => Ok(Outcome::Refused),
+    let refusals = [Frame::Refused(String::new()), Frame::Lost(String::new())].map(|frame| encoded(&frame)[8]);
+    match answer.bytes.get(8) {
+        None => Ok(Outcome::Cut),
+        Some(kind) if refusals.contains(kind) => Ok(Outcome::Refused),
         _ => bail!("a stranger was let in as a node"),
     }
 }
