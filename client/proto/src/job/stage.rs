@@ -67,21 +67,6 @@ impl JobStage {
         }
     }
 
-    /// The state under which the jobs in this stage are [counted](JobState::counted_as) by PanDA's names.
-    pub fn state(self) -> JobState {
-        match self {
-            JobStage::Scheduled | JobStage::Retrying => JobState::Defined,
-            JobStage::Waiting => JobState::Waiting,
-            JobStage::Held => JobState::Throttled,
-            JobStage::Ready => JobState::Activated,
-            JobStage::Running => JobState::Running,
-            JobStage::Finished => JobState::Finished,
-            JobStage::Failed => JobState::Failed,
-            JobStage::Cancelled => JobState::Cancelled,
-            JobStage::Closed => JobState::Closed,
-        }
-    }
-
     /// The word that selects the jobs in this stage.
     pub fn name(self) -> &'static str {
         match self {

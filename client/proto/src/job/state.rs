@@ -200,13 +200,14 @@ impl FromStr for TaskState {
 
     /// Reads a name in any letter case. The words for ready and cancelled jobs also stand for such tasks.
     fn from_str(word: &str) -> Result<Self, Self::Err> {
-        let name = match word.parse::<super::stage::StateSet>().map(|set| set.words()).as_deref() {
-            Ok(["ready"]) => "ready",
-            Ok(["cancelled"]) => "aborted",
-            _ => word.trim(),
+        let lowercase = word.trim().to_ascii_lowercase();
+        let name = match lowercase.as_str() {
+            "activated" => "ready",
+            "cancelled" | "canceled" | "killed" => "aborted",
+            name => name,
         };
         let mut all = Self::LIVE.into_iter().chain(Self::ENDED);
-        all.find(|state| state.name().eq_ignore_ascii_case(name)).ok_or_else(|| UnknownTaskState(word.to_owned()))
+        all.find(|state| state.name() == name).ok_or_else(|| UnknownTaskState(word.to_owned()))
     }
 }
 
