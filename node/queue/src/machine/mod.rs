@@ -151,12 +151,13 @@ impl Machine {
         let (time_ms, commands) = read_entry(entry)?;
         self.skip_if_restored(time_ms);
         self.set_time(time_ms, effects);
-        for command in commands {
-            let command = Command::decode(command)?;
-            replies.push(self.apply_command(command, effects));
+        let applied = commands.into_iter().try_for_each(|command| {
+            replies.push(self.apply_command(Command::decode(command)?, effects));
             self.follow_up(effects);
-        }
+            Ok::<(), Error>(())
+        });
         self.tasks.update_tallies(&mut self.tallies);
+        applied?;
         self.jobs.take_marks(effects);
         self.tasks.take_marks(effects);
         self.classes.take_marks(effects);
