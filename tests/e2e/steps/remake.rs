@@ -42,7 +42,7 @@ async fn a_lost_output_is_remade_with_all_that_was_derived_from_it() {
 async fn correctable(cluster: &Cluster, close: Option<StepSpec>) -> UpdateTaskRequest {
     let spec = TaskSpec { body: "old".into(), ..task("Q") };
     let work = Submission::new(spec).array(1);
-    let submission = work.steps(Steps { close, ..Steps::default() });
+    let submission = work.steps(Steps { key: format!("closes-{}", close.is_some()), close, ..Steps::default() });
     let task_id = cluster.client.submit(submission).await.unwrap().task_id;
     let steps = vec![StepChange { body: "new".into(), ..StepChange::default() }];
     UpdateTaskRequest { task_id, steps, retry: true, finished_jobs: vec![task_id + 1], ..UpdateTaskRequest::default() }

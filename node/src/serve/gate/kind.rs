@@ -108,7 +108,7 @@ mod tests {
     fn submissions_do_not_crowd_out_other_calls() {
         for gate in SIZES.map(Gate::new) {
             let _submissions = flood(&gate, "Submit");
-            for method in NEEDED_BY_WORKERS.into_iter().chain(["GetJob", "ListTasks", "Act", "PutObject"]) {
+            for method in NEEDED_BY_WORKERS.into_iter().chain(["GetJob", "ListTasks", "ActOnJobs", "PutObject"]) {
                 assert!(serves(&gate, method), "{method}");
             }
         }

@@ -60,6 +60,7 @@ impl Client for Proposer {
         let codes = [
             Code::VersionMismatch,
             Code::TooLarge,
+            Code::FileQuota,
             Code::WrongState,
             Code::SubmissionExpired,
             Code::WrongTime,
