@@ -444,7 +444,7 @@ impl SkipCause {
     }
 }
 /// Selects the jobs or tasks that match all given fields. Lists and actions take the same selector, so a list shows what an
-/// action would change.
+/// action would change. Array jobs that ended without ever starting are the exception: only a list with IDs has them.
 /// @limit states 1000
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Selector {
