@@ -42,6 +42,10 @@ impl EndedRest {
         let seq = |position: u32| task.saturating_add(1 + u64::from(position));
         let first = seq(get.u32()?);
         let jobs = (0..get.u32()?).map(|_| Ok(seq(get.u32()?)..seq(get.u32()?))).collect::<Result<_, Error>>()?;
-        Ok(EndedRest { jobs, first: EndedJob::decode(first, bytes.slice(bytes.len() - get.left()..))? })
+        let first = EndedJob::decode(first, bytes.slice(bytes.len() - get.left()..))?;
+        if first.job.task != task {
+            return Err(get.damaged());
+        }
+        Ok(EndedRest { jobs, first })
     }
 }
