@@ -76,7 +76,7 @@ impl Client {
     /// Deletes a file of the caller's before its time.
     ///
     /// # Errors
-    /// [`Code::WrongState`](crate::Code::WrongState) if it was [submitted with a task](Self::submit_task).
+    /// [`Code::WrongState`](crate::Code::WrongState) if it was [submitted with a task](crate::Submission::steps).
     pub async fn delete_file(&self, name: &str) -> Result<FileView> {
         let request = FileView { name: name.to_owned(), ..FileView::default() };
         self.call(None, request, |node, call| async move { files(&node).delete_file(call).await }).await

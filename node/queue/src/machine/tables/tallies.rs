@@ -11,8 +11,8 @@ use std::collections::btree_map::Entry;
 /// Jobs that become ready within this time share an entry, so that a large backlog needs few.
 const GRAIN_MS: u64 = 1_000;
 
-/// Whoever changes the state, class, `home` or `changed_ms` of a job must [remove](Self::remove) it before and
-/// [add](Self::add) it afterwards.
+/// Whoever changes the state, class, `home` or `changed_ms` of a job must `remove` it before and
+/// `add` it afterwards.
 #[derive(Debug, Default, PartialEq)]
 pub struct Tallies {
     retrying: BTreeMap<ClassId, u32>,
