@@ -6,7 +6,7 @@ mod lifetime;
 pub mod outages;
 mod output;
 mod progress;
-mod python;
+pub mod python;
 mod resources;
 mod trouble;
 

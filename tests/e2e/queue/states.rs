@@ -4,11 +4,13 @@ use crate::common::{
     Cluster, after, failure, heartbeat, now_ms, refusal, report, result, retry, run, take, task, until,
 };
 use crate::web::{Site, moso};
+use crate::workers::python::with_package;
 use futures::TryStreamExt as _;
 use moso_client::proto::JobStage;
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{CountRequest, Hold, JobSpec, Kill, Outcome, RetryPolicy, Selector, Steps, TaskSpec};
 use moso_client::{Code, JobState, Session, Submission};
+use moso_needs::needs;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -155,6 +157,12 @@ async fn every_count_equals_the_list_that_it_leads_to() {
         assert_eq!(reply["changed"], jobs, "{action} {word}: {reply}");
     }
 
+    // The history has the jobs that have ended.
+    for (stage, jobs) in JOBS.into_iter().filter(|(stage, _)| stage.has_ended()) {
+        let line = format!("history --where state={stage}");
+        until(&line, async || json(&cluster, &line).await[0]["jobs"] == jobs).await;
+    }
+
     // The web UI.
     let site = Site::start(&cluster).await;
     let totals = async || numbers(&site.page("/").await.body).iter().take(3).map(|link| link.1).eq([5, 12, 10]);
@@ -176,6 +184,29 @@ async fn every_count_equals_the_list_that_it_leads_to() {
         let listed = site.page(&format!("{address}&json")).await.json();
         assert_eq!(listed["jobs"].as_array().unwrap().len() as u64, jobs, "{address}");
     }
+}
+
+#[needs(python)]
+#[tokio::test]
+async fn python_counts_and_lists_the_same_jobs() {
+    const SCRIPT: &str = r#"
+import sys, moso
+
+queue = moso.Queue("Q", client=moso.Client(sys.argv[1]))
+[row] = queue.counts()
+for word in sys.argv[2:]:
+    jobs = queue.jobs(state=word)
+    print(word, len(jobs.list()), jobs.count(), row.get(word, jobs.count()))
+"#;
+    let (cluster, package) = (Cluster::single().await, with_package());
+    cluster.queue("Q").await;
+    let _running = fill(&cluster).await;
+    let words: Vec<_> = JOBS.map(|(stage, jobs)| (stage.name(), jobs)).into_iter().chain(OTHER_WORDS).collect();
+    let mut python = tokio::process::Command::new("python3");
+    python.args(["-B", "-c", SCRIPT, &cluster.nodes.addrs()[0]]).args(words.iter().map(|(word, _)| word));
+    let ran = run(python.current_dir(&package)).await;
+    let expected: Vec<_> = words.iter().map(|(word, jobs)| format!("{word} {jobs} {jobs} {jobs}")).collect();
+    assert_eq!(ran.stdout.lines().collect::<Vec<_>>(), expected, "{ran:?}");
 }
 
 #[tokio::test]
