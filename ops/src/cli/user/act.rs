@@ -206,8 +206,7 @@ impl Retry {
             let _ = missing::tell(client, &task).await;
         }
         let jobs = if reply.jobs.is_empty() { String::new() } else { format!(": {}", text::ids(&reply.jobs)) };
-        let done =
-            if self.target.dry_run { "would run again" } else { text::agree(reply.changed, "runs again", "run again") };
+        let done = if self.target.dry_run { "would run again" } else { "run again" };
         out.show(&reply, |reply| {
             format!("{}, {} {done}{jobs}\n{}", matching(reply.matched), reply.changed, refused(&reply.refused))
         })?;
