@@ -6,14 +6,18 @@ use std::time::Duration;
 /// Maximum wait of a lease request, as on the nodes. A dead worker's request would otherwise stay open for longer.
 pub const LEASE_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Maximum number of results in one frame. With full outputs they take 4 MiB, well below the message limit.
+/// Maximum number of results in one frame.
 pub const FRAME_RESULTS_MAX: usize = 1_000;
+/// A frame takes no further result once it has this many bytes of them. That leaves room for the largest heartbeat.
+pub const FRAME_RESULTS_BYTES: usize = 1 << 20;
 
-/// Maximum number of unacknowledged results of a session. With full outputs they take 400 MiB of memory. Further
+/// Maximum number of unacknowledged results of a session, and of their bytes, because it keeps them in memory. Further
 /// results are refused as busy.
 pub const UNACKED_MAX: usize = 100_000;
+/// See [`UNACKED_MAX`].
+pub const UNACKED_BYTES_MAX: usize = 512 << 20;
 
-/// Maximum number of frames queued for the network, enough for 60,000 results. Beyond this, senders wait.
+/// Maximum number of frames queued for the network, enough for 60,000 small results. Beyond this, senders wait.
 pub const FRAMES_QUEUED_MAX: usize = 64;
 
 /// Maximum number of frames set aside while [`Session::lease`](crate::Session::lease) or

@@ -2,16 +2,19 @@
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::limits::{FRAME_RESULTS_MAX, FRAMES_ASIDE_MAX, LEASE_WAIT_MAX, UNACKED_MAX};
+use crate::limits::{
+    FRAME_RESULTS_BYTES, FRAME_RESULTS_MAX, FRAMES_ASIDE_MAX, LEASE_WAIT_MAX, UNACKED_BYTES_MAX, UNACKED_MAX,
+};
 use crate::net::retry::{Backoff, by_code};
 use crate::net::tls::Token;
-use crate::net::wire::{NodeRef, Wire};
+use crate::net::wire::{CLOSE_TIMEOUT, NodeRef, Wire};
 use moso_proto::output::{LOST_OUTPUTS_MAX, READS_MAX};
 use moso_proto::v1::{
     Fault, Heartbeat, Hello, JobResult, Lease, LeaseReply, LeaseRequest, LostOutput, Measures, NodeFrame, OutputAnswer,
     ResultAck, WorkerFrame, WorkerStatus,
 };
 use moso_proto::{Code, MESSAGE_BYTES_MAX};
+use prost::Message as _;
 use rand::RngExt;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -21,8 +24,6 @@ use std::time::{Duration, Instant};
 const SETTLE_ROUNDS: u32 = 2;
 /// For this long after a reply, its node may still be returning leases that it did not pass on.
 const RETURN_TIME: Duration = Duration::from_secs(20);
-/// Time for the node to process a session's last frame and close the stream.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many lease requests are remembered with their times. A reply may cross the requests that replace its own.
 const REQUEST_TIMES_MAX: usize = 8;
 
@@ -35,7 +36,7 @@ pub struct SessionOptions {
     pub node: Option<NodeRef>,
 }
 
-/// What a worker sends at once. All parts share one frame, or a few if there are very many results.
+/// What a worker sends at once. All parts share one frame, or a few if the results are very many or large.
 #[derive(Clone, Debug, Default)]
 pub struct Turn {
     /// Results of jobs that have ended. The session keeps each one until the node has acknowledged it.
@@ -106,7 +107,8 @@ pub struct Session {
     replied_at: Option<Instant>,
     /// Unacknowledged results, by job. A later attempt's result replaces an earlier one.
     unacked: HashMap<u64, JobResult>,
-    /// Those that the node asked to send again.
+    unacked_bytes: usize,
+    /// The results that the node asked to send again.
     again: Vec<u64>,
     /// For the next heartbeat.
     measures: Measures,
@@ -148,6 +150,7 @@ impl Client {
             request_times: VecDeque::new(),
             replied_at: None,
             unacked: HashMap::new(),
+            unacked_bytes: 0,
             again: Vec::new(),
             measures: Measures::default(),
             status: None,
@@ -213,7 +216,10 @@ impl Session {
         let mut results: Vec<JobResult> =
             self.again.drain(..).filter_map(|job| self.unacked.get(&job).cloned()).collect();
         for result in turn.results {
-            self.unacked.insert(result.job_id, result.clone());
+            self.unacked_bytes += result.encoded_len();
+            if let Some(earlier) = self.unacked.insert(result.job_id, result.clone()) {
+                self.unacked_bytes -= earlier.encoded_len();
+            }
             results.push(result);
         }
         let heartbeat = turn.heartbeat.map(|beat| self.numbered_heartbeat(beat, turn.complete));
@@ -329,6 +335,11 @@ impl Session {
         self.unacked.values()
     }
 
+    /// Their encoded size.
+    pub(crate) fn unacked_bytes(&self) -> usize {
+        self.unacked_bytes
+    }
+
     /// Has the next turn say this, even if it is empty.
     pub(crate) fn say(&mut self, status: WorkerStatus) {
         self.status = Some(status);
@@ -396,13 +407,17 @@ impl Session {
 
     /// Opens a new stream for [`attach`](Self::attach).
     pub(crate) fn new_wire(&self) -> impl Future<Output = Result<Wire>> + Send + 'static {
-        let hello = Hello {
-            session: self.number,
-            worker: self.options.worker.clone(),
-            key: self.key,
-            serves_output: self.serves_output,
-        };
-        Wire::open(self.client.clone(), self.options.node.clone(), hello)
+        Wire::open(self.client.clone(), self.options.node.clone(), self.hello())
+    }
+
+    /// Continues on a stream from [`Wire::reach`]. The old one must have answered the last lease request and acknowledged
+    /// all results, so that there is nothing to repeat or settle.
+    pub(crate) async fn move_to(&mut self, wire: Wire) -> Result<()> {
+        std::mem::replace(&mut self.wire, wire).leave();
+        // The new stream reuses the numbers of queries.
+        self.output_answers.clear();
+        let first = WorkerFrame { hello: Some(self.hello()), ..WorkerFrame::default() };
+        self.wire.send(first).await
     }
 
     /// Continues on a new stream.
@@ -431,11 +446,22 @@ impl Session {
         by_code(code, fault.message, retry_after, self.node())
     }
 
+    fn hello(&self) -> Hello {
+        Hello {
+            session: self.number,
+            worker: self.options.worker.clone(),
+            key: self.key,
+            serves_output: self.serves_output,
+        }
+    }
+
     fn check(&self, turn: &Turn) -> Result<()> {
-        if self.unacked.len() + turn.results.len() > UNACKED_MAX {
+        let bytes = self.unacked_bytes + turn.results.iter().map(JobResult::encoded_len).sum::<usize>();
+        if self.unacked.len() + turn.results.len() > UNACKED_MAX || bytes > UNACKED_BYTES_MAX {
+            let limits = format!("the limits are {UNACKED_MAX} results and {UNACKED_BYTES_MAX} bytes");
             return Err(Error::Unavailable {
                 code: Code::Busy,
-                message: format!("too many results are waiting to be acknowledged (the limit is {UNACKED_MAX})"),
+                message: format!("too many results are waiting to be acknowledged ({limits})"),
                 retry_after: None,
             });
         }
@@ -492,15 +518,19 @@ impl Session {
     /// Sends one frame, or several if the results do not fit into one. Heartbeat and request are in the last.
     async fn send(
         &mut self,
-        mut results: Vec<JobResult>,
+        results: Vec<JobResult>,
         heartbeat: Option<Heartbeat>,
         lease: Option<LeaseRequest>,
     ) -> Result<()> {
-        while results.len() > FRAME_RESULTS_MAX {
-            let rest = results.split_off(FRAME_RESULTS_MAX);
-            let frame = WorkerFrame { results: std::mem::replace(&mut results, rest), ..WorkerFrame::default() };
+        let mut rest = results.into_iter();
+        let results: Vec<JobResult> = loop {
+            let count = in_one_frame(rest.as_slice());
+            if count == rest.len() {
+                break rest.collect();
+            }
+            let frame = WorkerFrame { results: rest.by_ref().take(count).collect(), ..WorkerFrame::default() };
             self.wire.send(frame).await?;
-        }
+        };
         let status = self.status.take();
         if results.is_empty() && heartbeat.is_none() && lease.is_none() && status.is_none() {
             return Ok(());
@@ -522,13 +552,13 @@ impl Session {
         }
         if let Some(ack) = &frame.results {
             for job in &ack.accepted {
-                self.unacked.remove(job);
+                self.forget(*job);
             }
             for refusal in &ack.refused {
                 // Unless it is about an earlier attempt, while a later one's result is on its way.
                 let current = self.unacked.get(&refusal.job_id).map(|r| r.attempt);
                 if current == Some(refusal.attempt) {
-                    self.unacked.remove(&refusal.job_id);
+                    self.forget(refusal.job_id);
                 }
             }
             self.again.extend(&ack.retry);
@@ -550,7 +580,15 @@ impl Session {
         Ok(frame)
     }
 
-    fn put_aside(&mut self, frame: NodeFrame) -> Result<()> {
+    fn forget(&mut self, job: u64) {
+        if let Some(result) = self.unacked.remove(&job) {
+            self.unacked_bytes -= result.encoded_len();
+        }
+    }
+
+    fn put_aside(&mut self, mut frame: NodeFrame) -> Result<()> {
+        // Advice keeps coming, and would pile up in a program that only leases and reports.
+        frame.advised_node.clear();
         if frame == NodeFrame::default() {
             return Ok(());
         }
@@ -563,4 +601,19 @@ impl Session {
         self.aside.push_back(frame);
         Ok(())
     }
+}
+
+/// How many of the first results it takes to reach either limit. The last of them may go beyond `bytes_max`.
+pub(crate) fn leading(results: &[JobResult], count_max: usize, bytes_max: usize) -> usize {
+    let (mut count, mut bytes) = (0, 0);
+    while count < results.len().min(count_max) && bytes < bytes_max {
+        bytes += results[count].encoded_len();
+        count += 1;
+    }
+    count
+}
+
+/// How many of the first results share a frame.
+pub(crate) fn in_one_frame(results: &[JobResult]) -> usize {
+    leading(results, FRAME_RESULTS_MAX, FRAME_RESULTS_BYTES)
 }

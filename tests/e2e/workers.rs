@@ -3,6 +3,7 @@
 mod alike;
 mod isolation;
 mod lifetime;
+mod locality;
 pub mod outages;
 mod output;
 mod progress;

@@ -15,6 +15,8 @@ use tonic::Streaming;
 const SLOW_FAILURE: Duration = Duration::from_secs(1);
 /// Half of the shortest lease.
 const PAUSE_MAX: Duration = Duration::from_millis(7_500);
+/// Time for the node to process a stream's last frame and close it.
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The node to try first.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,21 +68,12 @@ impl Wire {
         loop {
             let (node, began) = (tries.node(), Instant::now());
             let address = node.address.to_string();
-            let (out, queue) = mpsc::channel(FRAMES_QUEUED_MAX);
-            let first = WorkerFrame { hello: Some(hello.clone()), ..WorkerFrame::default() };
-            out.try_send(first).expect("the channel is new and empty");
-            let deadline = client.options().call_deadline;
-            let mut stub = workers(&node);
-            let opened = stub.session(ReceiverStream::new(queue));
-            let failure = match tokio::time::timeout(deadline, opened).await {
-                Ok(Ok(response)) => {
-                    client.pool().mark_up(&address);
-                    let wire = Wire { client: client.clone(), node, out: Some(out), frames: response.into_inner() };
+            let failure = match Wire::call(&client, node, Some(hello.clone())).await {
+                Ok(wire) => {
                     wire.refresh_nodes();
                     return Ok(wire);
                 }
-                Ok(Err(status)) => Failure::of(&status, &address),
-                Err(_) => Failure::timeout(deadline),
+                Err(failure) => failure,
             };
             tracing::debug!(node = %address, ?failure, "cannot open a session");
             timeouts += u32::from(matches!(failure, Failure::Transport(..)) && began.elapsed() >= SLOW_FAILURE);
@@ -90,6 +83,32 @@ impl Wire {
                 let most = (SLOW_FAILURE * 2 * (timeouts - 2)).min(client.options().retry_budget / 8).min(PAUSE_MAX);
                 tokio::time::sleep(most.mul_f64(rand::random())).await;
             }
+        }
+    }
+
+    /// Tries once to open a stream to this node. Without a hello it belongs to no session yet, so dropping it has no
+    /// effect.
+    pub async fn reach(client: &Client, node: Node) -> Option<Self> {
+        let address = node.address.clone();
+        let called = Wire::call(client, node, None).await;
+        called.inspect_err(|failure| tracing::debug!(node = %address, ?failure, "cannot open a stream")).ok()
+    }
+
+    async fn call(client: &Client, node: Node, hello: Option<Hello>) -> std::result::Result<Self, Failure> {
+        let (out, queue) = mpsc::channel(FRAMES_QUEUED_MAX);
+        if hello.is_some() {
+            out.try_send(WorkerFrame { hello, ..WorkerFrame::default() }).expect("the channel is new and empty");
+        }
+        let deadline = client.options().call_deadline;
+        let mut stub = workers(&node);
+        let opened = stub.session(ReceiverStream::new(queue));
+        match tokio::time::timeout(deadline, opened).await {
+            Ok(Ok(response)) => {
+                client.pool().mark_up(&node.address);
+                Ok(Wire { client: client.clone(), node, out: Some(out), frames: response.into_inner() })
+            }
+            Ok(Err(status)) => Err(Failure::of(&status, &node.address)),
+            Err(_) => Err(Failure::timeout(deadline)),
         }
     }
 
@@ -140,6 +159,18 @@ impl Wire {
     /// Ends this side of the stream.
     pub fn close(&mut self) {
         self.out = None;
+    }
+
+    /// Tells the node in the background that the session has moved, and ends the stream.
+    pub fn leave(self) {
+        let Wire { out, mut frames, .. } = self;
+        tokio::spawn(tokio::time::timeout(CLOSE_TIMEOUT, async move {
+            if let Some(out) = out {
+                let _ = out.send(WorkerFrame { moved: true, ..WorkerFrame::default() }).await;
+            }
+            // Dropping the stream now could cancel it before the node has read that.
+            while let Ok(Some(_)) = frames.message().await {}
+        }));
     }
 
     /// Marks the stream as broken, so that the next one goes to another node.

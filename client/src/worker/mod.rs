@@ -17,6 +17,7 @@ mod restraint;
 mod run;
 pub(crate) mod signal;
 mod start;
+mod stay;
 mod suspects;
 #[cfg(test)]
 mod test_log;
@@ -63,7 +64,8 @@ pub struct WorkerReport {
 ///
 /// The worker sends heartbeats for all its jobs. It tells a job ([`Job::stopped`]) when it is killed, when its lease is
 /// lost, and when the lease may soon expire. It keeps each result until a majority has recorded it, and moves to
-/// another node when one fails or does not confirm its heartbeats.
+/// another node when one fails or does not confirm its heartbeats. A busy worker also moves to the node from which its
+/// jobs come, if it can reach that.
 /// Results, heartbeats and requests for jobs share a frame where possible.
 ///
 /// A closure that has not returned a [second](Self::cancel_grace) after it was told to stop is dropped.
@@ -325,7 +327,8 @@ impl Worker {
         self
     }
 
-    /// The node to try first. It may still send the worker elsewhere, for example if it has too many. Default: any.
+    /// The node to try first. It may still send the worker elsewhere, for example if it has too many. Default: any,
+    /// and the one from which the jobs come once the worker is busy.
     pub fn node(mut self, node: impl Into<NodeRef>) -> Self {
         self.session.node = Some(node.into());
         self

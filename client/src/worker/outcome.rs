@@ -194,9 +194,9 @@ mod tests {
 
     #[test]
     fn a_result_that_a_node_would_refuse_fails_with_the_reason() {
-        let value = Data { bytes: vec![0; 4_000].into(), ..Data::default() };
+        let value = Data { bytes: vec![0; 100_000].into(), ..Data::default() };
         let finished = JobOutcome::finished;
-        for (outcome, reason) in [(finished().value(value), "is 4000"), (finished().details("[1]"), "JSON object")] {
+        for (outcome, reason) in [(finished().value(value), "is 100000"), (finished().details("[1]"), "JSON object")] {
             let result = outcome.output("kept").into_result(1, 1, 1);
             assert_eq!(moso_proto::result::check(&result), Ok(()));
             assert_eq!((result.outcome(), result.no_retry, &result.output[..]), (Outcome::Failed, true, &b"kept"[..]));

@@ -117,6 +117,21 @@ async fn a_refusal_is_final() {
 }
 
 #[tokio::test]
+async fn an_expired_id_leaves_the_outcome_unknown_only_after_an_attempt_without_an_answer() {
+    let node = Node::start().await;
+    let client = Client::connect([node.address.clone()]).await.unwrap();
+    for (is_lost, expected) in [(false, Code::SubmissionExpired), (true, Code::OutcomeUnknown)] {
+        if is_lost {
+            node.refuse(tonic::Status::aborted("the stream breaks"));
+        }
+        node.refuse(status(Code::SubmissionExpired, None, None));
+        let error = within(client.submit(submission())).await.unwrap_err();
+        assert_eq!((error.code(), error.is_retryable()), (Some(expected), false), "{error}");
+    }
+    assert_eq!(node.submissions().len(), 3);
+}
+
+#[tokio::test]
 async fn a_wait_beyond_the_budget_is_the_callers() {
     let node = Node::start().await;
     let options = ClientOptions { retry_budget: Duration::from_secs(5), ..options() };

@@ -198,6 +198,11 @@ impl Peer {
         within(self.frames.message()).await.unwrap().unwrap()
     }
 
+    /// The worker's next frame, unless it closes the stream.
+    pub async fn recv_unless_closed(&mut self) -> Option<WorkerFrame> {
+        within(self.frames.message()).await.ok().flatten()
+    }
+
     /// The next frame that satisfies the condition. Skips all others.
     pub async fn recv_when(&mut self, wanted: impl Fn(&WorkerFrame) -> bool) -> WorkerFrame {
         loop {
@@ -211,7 +216,7 @@ impl Peer {
     /// Waits until the worker closes its side. Returns its last frame.
     pub async fn recv_last(&mut self) -> Option<WorkerFrame> {
         let mut last = None;
-        while let Ok(Some(frame)) = within(self.frames.message()).await {
+        while let Some(frame) = self.recv_unless_closed().await {
             last = Some(frame);
         }
         last
@@ -312,7 +317,7 @@ impl Jobs for Service {
                 }
                 // The client must not rely on their order.
                 answers.reverse();
-                if out.send(Ok(SubmitAnswers { answers })).await.is_err() {
+                if out.send(Ok(SubmitAnswers { homes_epoch: 0, answers })).await.is_err() {
                     return;
                 }
             }

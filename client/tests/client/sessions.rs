@@ -1,8 +1,9 @@
 //! The low-level session.
 
 use crate::node::{Node, ack, describe, lease, within};
+use moso_client::limits::{FRAMES_ASIDE_MAX, UNACKED_BYTES_MAX};
 use moso_client::v1::{
-    Fault, Heartbeat, HeartbeatReply, JobResult, LeaseReply, LeaseRequest, NodeFrame, Outcome, ResultAck,
+    Data, Fault, Heartbeat, HeartbeatReply, JobResult, LeaseReply, LeaseRequest, NodeFrame, Outcome, ResultAck,
 };
 use moso_client::{Client, Code, Error, NodeRef, SessionOptions, Turn};
 use std::time::Duration;
@@ -150,6 +151,48 @@ async fn a_report_is_repeated_until_it_is_decided() {
     assert_eq!(settled.unwrap().accepted, [1, 2]);
     // Other frames that arrived meanwhile are kept.
     assert!(within(session.next()).await.unwrap().drain);
+}
+
+#[tokio::test]
+async fn large_values_are_spread_over_frames_and_count_against_the_limit() {
+    let mut node = Node::start().await;
+    let client = Client::connect([node.address.clone()]).await.unwrap();
+    let mut session = within(client.session(options(0))).await.unwrap();
+    let mut peer = node.accept().await;
+    let value = Data { bytes: vec![7; 64 << 10].into(), ..Data::default() };
+    let results = |jobs: usize| -> Vec<JobResult> {
+        (0..jobs as u64).map(|job| JobResult { value: Some(value.clone()), ..finished(job) }).collect()
+    };
+    let too_many = session.report(results(UNACKED_BYTES_MAX / value.bytes.len())).await;
+    assert_eq!(too_many.unwrap_err().code(), Some(Code::Busy));
+
+    // Together they are larger than a message may be.
+    let played = async {
+        let mut received = 0;
+        while received < 200 {
+            let frame = peer.recv_when(|frame| !frame.results.is_empty()).await;
+            received += frame.results.len();
+            peer.send(NodeFrame { results: ack(frame.results.iter().map(|r| r.job_id)), ..NodeFrame::default() }).await;
+        }
+    };
+    let (settled, ()) = within(async { tokio::join!(session.report(results(200)), played) }).await;
+    assert_eq!(settled.unwrap().accepted.len(), 200);
+}
+
+#[tokio::test]
+async fn advice_does_not_pile_up_in_a_session_that_only_reports() {
+    let mut node = Node::start().await;
+    let client = Client::connect([node.address.clone()]).await.unwrap();
+    let mut session = within(client.session(options(0))).await.unwrap();
+    let peer = node.accept().await;
+    let played = async {
+        for _ in 0..=FRAMES_ASIDE_MAX {
+            peer.send(NodeFrame { advised_node: node.address.clone(), ..NodeFrame::default() }).await;
+        }
+        peer.send(NodeFrame { results: ack([1].into_iter()), ..NodeFrame::default() }).await;
+    };
+    let (settled, ()) = within(async { tokio::join!(session.report(vec![finished(1)]), played) }).await;
+    assert_eq!(settled.unwrap().accepted, [1]);
 }
 
 #[tokio::test]

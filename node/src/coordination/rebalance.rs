@@ -1,7 +1,7 @@
 //! Sends workers to other nodes when this one is cut off, is leaving the cluster, or has too many of them.
 
 use crate::coordination::info::ClusterInfo;
-use moso_queue::dispatch::sessions::{Dismissal, Episode, Standing, dismissal};
+use moso_queue::dispatch::sessions::{Cause, Dismissal, Episode, Standing, dismissal};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,9 +27,8 @@ pub async fn run(info: Arc<ClusterInfo>) {
         let dismissal = dismissal(own, unreached_ms, shards, &others(&info));
         episode.begin_round(dismissal.map(|dismissal| dismissal.cause));
         let Some(Dismissal { cause, sessions, stay_ms }) = dismissal else { continue };
-        let asked = info
-            .sessions
-            .dismiss(sessions as usize, Duration::from_millis(stay_ms), |session| episode.may_ask(session));
+        let (stay, spares_busy) = (Duration::from_millis(stay_ms), cause == Cause::Crowded);
+        let asked = info.sessions.dismiss(sessions as usize, stay, spares_busy, |session| episode.may_ask(session));
         if episode.is_new() && !asked.is_empty() {
             tracing::info!(?cause, sessions = own.sessions, "redirecting workers to other nodes");
         }

@@ -38,6 +38,8 @@ struct Stream {
     opened: Instant,
     /// A stream is asked to move only once, because a program may collect the frames that it does not handle.
     is_dismissed: bool,
+    /// When its worker was last found busy with jobs of shards that are led here.
+    local_work_at: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -70,7 +72,8 @@ impl Sessions {
         open.streams += 1;
         open.tickets += 1;
         let ticket = open.tickets;
-        open.sessions.insert(session, Stream { ticket, pushes, opened: Instant::now(), is_dismissed: false });
+        let stream = Stream { ticket, pushes, opened: Instant::now(), is_dismissed: false, local_work_at: None };
+        open.sessions.insert(session, stream);
         Some(ticket)
     }
 
@@ -112,14 +115,22 @@ impl Sessions {
         }
     }
 
+    /// Notes that a worker is busy with jobs of shards that are led here.
+    pub fn note_local_work(&self, session: u64) {
+        if let Some(stream) = self.open.lock().sessions.get_mut(&session) {
+            stream.local_work_at = Some(Instant::now());
+        }
+    }
+
     /// Asks up to `most` workers that have been connected for `stay` to move to another node, if `may_ask` agrees for
-    /// their session. Returns these sessions.
-    pub fn dismiss(&self, most: usize, stay: Duration, may_ask: impl Fn(u64) -> bool) -> Vec<u64> {
+    /// their session. Returns these sessions. `spares_busy`: not those with [local work](Self::note_local_work) within
+    /// `stay`, which would be advised to come back.
+    pub fn dismiss(&self, most: usize, stay: Duration, spares_busy: bool, may_ask: impl Fn(u64) -> bool) -> Vec<u64> {
         let (mut open, now) = (self.open.lock(), Instant::now());
-        let due = open
-            .sessions
-            .iter_mut()
-            .filter(|(session, stream)| !stream.is_dismissed && stream.opened + stay <= now && may_ask(**session));
+        let due = open.sessions.iter_mut().filter(|(session, stream)| {
+            let since = stream.local_work_at.filter(|_| spares_busy).unwrap_or(stream.opened);
+            !stream.is_dismissed && since + stay <= now && may_ask(**session)
+        });
         let ask = |(session, stream): (&u64, &mut Stream)| {
             stream.is_dismissed = stream.pushes.try_send(Push::Drain).is_ok();
             stream.is_dismissed.then_some(*session)
@@ -182,12 +193,23 @@ mod tests {
         let sessions = Sessions::default();
         let (send, pushed) = mpsc::channel(8);
         (1..=4).for_each(|session| assert!(sessions.open(session, send.clone()).is_some()));
-        assert!(sessions.dismiss(2, Duration::from_secs(3_600), |_| true).is_empty());
+        assert!(sessions.dismiss(2, Duration::from_secs(3_600), false, |_| true).is_empty());
         assert_eq!(
-            [2; 3].map(|most| sessions.dismiss(most, Duration::ZERO, |session| session != 2)),
+            [2; 3].map(|most| sessions.dismiss(most, Duration::ZERO, false, |session| session != 2)),
             [vec![1, 3], vec![4], vec![]]
         );
         assert_eq!(pushed.len(), 3);
+    }
+
+    #[test]
+    fn a_worker_with_local_work_is_spared_unless_all_must_leave() {
+        let (sessions, stay) = (Sessions::default(), Duration::from_secs(60));
+        let (send, _pushed) = mpsc::channel(8);
+        (1..=2).for_each(|session| assert!(sessions.open(session, send.clone()).is_some()));
+        sessions.open.lock().sessions.values_mut().for_each(|stream| stream.opened -= stay);
+        sessions.note_local_work(1);
+        assert_eq!(sessions.dismiss(2, stay, true, |_| true), [2]);
+        assert_eq!(sessions.dismiss(2, stay, false, |_| true), [1]);
     }
 
     #[test]

@@ -140,15 +140,19 @@ impl Run {
 
     pub(super) async fn on_wire(&mut self, wire: Wire, now: Instant) {
         self.connecting = None;
-        (self.recalled_at, self.unreached) = (None, None);
+        self.on_new_stream(now);
+        if let Err(error) = self.session.attach(wire).await {
+            self.on_broken(error);
+        }
+    }
+
+    pub(super) fn on_new_stream(&mut self, now: Instant) {
+        (self.recalled_at, self.unreached, self.move_at) = (None, None, None);
         (self.status, self.status_at) = (None, Some(now));
         self.connected_at = now;
         self.doubt.moved();
         // Tell the node at once that the leases are still held.
         self.heartbeat_at = now;
-        if let Err(error) = self.session.attach(wire).await {
-            self.on_broken(error);
-        }
     }
 
     pub(super) fn on_no_wire(&mut self, error: Error) {

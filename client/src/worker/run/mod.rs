@@ -1,5 +1,6 @@
 //! The main loop of a worker: one task that owns the session and the leases.
 
+mod advice;
 mod leases;
 mod link;
 mod offer;
@@ -22,6 +23,7 @@ use crate::worker::prefetch::Prefetch;
 use crate::worker::restraint::Restraint;
 use crate::worker::withheld::Withheld;
 use crate::worker::{Control, Worker, WorkerReport};
+use advice::{Advice, Opened};
 use futures::future::BoxFuture;
 use moso_proto::counts::Counts;
 use moso_proto::v1::{JobResult, NodeFrame, Resources, WorkerStatus};
@@ -44,6 +46,7 @@ type Connecting = BoxFuture<'static, Result<Wire>>;
 enum Event {
     Frame(Result<NodeFrame>),
     Wire(Result<Wire>),
+    Opened(Opened),
     Done(Vec<Done>),
     Control,
     /// A job has new progress, which may be sent at this time.
@@ -63,6 +66,7 @@ pub(super) struct Run {
     refresh_at: Instant,
     /// When to leave a node that has asked for that, if it does not answer the last heartbeat.
     move_at: Option<Instant>,
+    advice: Advice,
     settle_pause: Duration,
     doubt: Doubt,
     held: Held,
@@ -154,6 +158,7 @@ impl Run {
             disconnected_at: now,
             refresh_at: link::next_refresh(now),
             move_at: None,
+            advice: Advice::default(),
             settle_pause: SETTLE_AGAIN,
             doubt: Doubt::default(),
             starting: Vec::new(),
@@ -194,6 +199,7 @@ impl Run {
         while !self.is_done() {
             let now = Instant::now();
             self.move_if_due(now);
+            self.change_streams_if_quiet(now).await;
             self.refresh_nodes_if_due(now);
             self.send_turn(now).await;
             self.send_output().await;
@@ -259,7 +265,7 @@ impl Run {
         }
         let progress_at = self.held.progress_at(now).unwrap_or(self.heartbeat_at);
         let is_early = progress_at < self.heartbeat_at;
-        let Run { held, session, connecting, handlers, control, .. } = self;
+        let Run { held, session, connecting, advice, handlers, control, .. } = self;
         let link = async {
             match connecting {
                 Some(connecting) => Event::Wire(connecting.await),
@@ -268,6 +274,7 @@ impl Run {
         };
         tokio::select! {
             event = link => event,
+            opened = advice.opened() => Event::Opened(opened),
             Some(done) = handlers.done.recv() => Event::Done(done),
             Ok(()) = control.changed() => Event::Control,
             () = held.progress_changed(), if is_early => Event::Progress(progress_at),
@@ -281,6 +288,7 @@ impl Run {
             Event::Frame(Err(error)) => self.on_broken(error),
             Event::Wire(Ok(wire)) => self.on_wire(wire, now).await,
             Event::Wire(Err(error)) => self.on_no_wire(error),
+            Event::Opened(opened) => self.on_opened(opened, now),
             Event::Done(done) => done.into_iter().for_each(|done| self.on_done(done, now)),
             Event::Control => self.on_control(now),
             Event::Progress(at) => self.heartbeat_at = at,
@@ -323,6 +331,9 @@ impl Run {
         }
         if let Some(leave) = frame.leave {
             self.leave(if leave.at_once { Leaving::Stopped } else { Leaving::Drained });
+        }
+        if !frame.advised_node.is_empty() {
+            self.on_advice(&frame.advised_node, now);
         }
         if frame.drain {
             self.on_dismissal(now);

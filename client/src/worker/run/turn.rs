@@ -1,8 +1,8 @@
 //! What a worker sends to its node, and when: heartbeats, results and requests for jobs.
 
 use super::{HEARTBEAT_IDLE, RECALL_TIMEOUT, Run};
-use crate::limits::{FRAME_RESULTS_MAX, UNACKED_MAX};
-use crate::session::Turn;
+use crate::limits::{FRAME_RESULTS_BYTES, FRAMES_QUEUED_MAX, UNACKED_MAX};
+use crate::session::{Turn, in_one_frame, leading};
 use moso_proto::v1::{Heartbeat, LeaseRequest};
 use rand::RngExt;
 use std::time::{Duration, Instant};
@@ -15,6 +15,9 @@ const LINGER_PREFETCHED: Duration = Duration::from_millis(50);
 const ROOM_MIN: usize = 4;
 /// How long to wait before checking for room in the stream again.
 const ROOM_WAIT: Duration = Duration::from_millis(10);
+/// Results wait while this many bytes of others are unacknowledged. A new stream must have room for all of those, or the
+/// loop would wait for it and send no heartbeats.
+const SENT_BYTES_MAX: usize = FRAMES_QUEUED_MAX / 2 * FRAME_RESULTS_BYTES;
 /// A long sleep for when something else always wakes the loop.
 const IDLE: Duration = Duration::from_secs(3600);
 /// A node refuses a heartbeat with more jobs.
@@ -33,6 +36,7 @@ impl Run {
             .chain(self.held.next_deadline())
             .chain(self.held.stuck_at(now))
             .chain(self.abort_at)
+            .chain(self.advice.handover_end())
             .chain(self.prefetch.deadline())
             .chain(self.withheld.deadline())
             .chain(self.delayed.front().map(|(at, _)| *at))
@@ -63,8 +67,8 @@ impl Run {
             due(self.again_at);
         }
         match self.results_since {
-            // While too many results are unacknowledged, only an acknowledgement helps.
-            Some(since) if self.session.unacked() < UNACKED_MAX => due(since + self.linger()),
+            // While results must wait, only an acknowledgement helps.
+            Some(since) if self.may_send_results() => due(since + self.linger()),
             None if self.wants_jobs() => due(self.ask_at()),
             _ => {}
         }
@@ -77,9 +81,31 @@ impl Run {
 
     fn wants_jobs(&self) -> bool {
         !self.is_draining()
+            && self.advice.handover_end().is_none()
             && (self.offers_more || !self.session.awaits_lease())
             && (self.ahead() > 0 || self.prefetch.len() == 0 && self.free().is_some())
             && self.session.unacked() < UNACKED_MAX / 2
+            && self.session.unacked_bytes() < SENT_BYTES_MAX / 2
+    }
+
+    fn may_send_results(&self) -> bool {
+        self.session.unacked() < UNACKED_MAX && self.session.unacked_bytes() < SENT_BYTES_MAX && !self.keeps_results()
+    }
+
+    /// How many results the session and its stream take without waiting.
+    fn results_to_send(&self) -> usize {
+        if !self.may_send_results() {
+            return 0;
+        }
+        let (count_max, bytes_max) =
+            (UNACKED_MAX - self.session.unacked(), SENT_BYTES_MAX - self.session.unacked_bytes());
+        let allowed = &self.results[..leading(&self.results, count_max, bytes_max)];
+        let (mut count, mut room) = (0, self.session.room());
+        while count < allowed.len() && room >= ROOM_MIN {
+            count += in_one_frame(&allowed[count..]);
+            room -= 1;
+        }
+        count
     }
 
     fn ask_at(&self) -> Instant {
@@ -149,9 +175,7 @@ impl Run {
             self.recalled_at = Some(now);
             turn.lease = Some(LeaseRequest { queues: self.worker.request.queues.clone(), ..LeaseRequest::default() });
         }
-        let room = (UNACKED_MAX - self.session.unacked().min(UNACKED_MAX))
-            .min((self.session.room() - ROOM_MIN + 1) * FRAME_RESULTS_MAX);
-        let count = self.results.len().min(room);
+        let count = self.results_to_send();
         turn.results = self.results.drain(..count).collect();
         if self.results.is_empty() {
             self.results_since = None;

@@ -11,6 +11,7 @@ pub mod facts;
 pub mod filter;
 pub mod health;
 pub mod hints;
+pub mod locality;
 pub mod past_usage;
 pub mod pick;
 pub mod preference;

@@ -2,6 +2,7 @@
 //! request, and replies that are ready at the same time share a frame.
 
 mod acks;
+mod advice;
 mod leasing;
 mod lost_output;
 mod progress;
@@ -29,6 +30,7 @@ use moso_proto::v1::{self, workers_server::Workers};
 use moso_proto::{Code, JobId};
 use moso_queue::Fault;
 use moso_queue::base::limits::RESULTS_MAX;
+use moso_queue::dispatch::locality::Window;
 use moso_queue::leader::rights::Principal;
 use moso_queue::records::command::{Command, JobResult};
 use parking_lot::Mutex;
@@ -218,7 +220,7 @@ impl Session {
         pushed: &mut mpsc::Receiver<Push>,
         send: &mpsc::Sender<Out>,
     ) -> Result<(), Fault> {
-        let (mut parts, mut acks) = (InProgress::default(), HeldAcks::new());
+        let (mut parts, mut acks, mut window) = (InProgress::default(), HeldAcks::new(), Window::default());
         let (mut leasing, arrived) = (Leasing::new(Woken::new().await), Woken::new().await);
         let mut reading = self.take(first, &mut parts, &mut leasing, &mut acks)?;
         let (mut over, mut closed) =
@@ -258,10 +260,11 @@ impl Session {
             while let Ok(push) = pushed.try_recv() {
                 push_into(&mut out, push, &mut self.reads.lock());
             }
-            if let Some(out) = acks.pass(out, reading)
-                && !self.give(out, leases, send, &mut leasing).await
-            {
-                return Ok(());
+            if let Some(mut out) = acks.pass(out, reading) {
+                self.advise(&mut out, &mut window);
+                if !self.give(out, leases, send, &mut leasing).await {
+                    return Ok(());
+                }
             }
             if !reading && parts.parts.is_empty() {
                 return Ok(());
@@ -331,6 +334,9 @@ impl Session {
         self.seen.heard(self.api.now_ms());
         if let Some(status) = frame.status {
             self.seen.says(offer::status(status)?, self.api.now_ms());
+        }
+        if frame.moved {
+            self.seen.says_goodbye();
         }
         frame.output_answers.into_iter().for_each(|answer| self.reads.lock().answer(answer));
         frame.lost_outputs.into_iter().try_for_each(|lost| self.keep_lost_output(lost))?;

@@ -1,0 +1,96 @@
+//! Moves a worker to the node that its own node advises.
+//!
+//! The worker opens a stream to that node while its work goes on. It then asks for no more jobs, and changes streams as
+//! soon as the old one owes it neither leases nor acknowledgements. So nothing is lost, repeated or left to settle.
+
+use super::Run;
+use crate::net::wire::Wire;
+use crate::worker::stay::Stay;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use std::time::{Duration, Instant};
+
+/// The worker stays if the old stream still owes it an answer after this time: its queues have run dry, or a shard is
+/// slow. The new node waits five times as long for the hello.
+const HANDOVER_MAX: Duration = Duration::from_secs(2);
+
+/// A stream to the advised node, or else that node's address.
+pub(super) type Opened = Result<Wire, String>;
+
+#[derive(Default)]
+pub(super) struct Advice {
+    stay: Stay,
+    opening: Option<BoxFuture<'static, Opened>>,
+    /// The next stream, and when to give it up.
+    next: Option<(Wire, Instant)>,
+}
+
+impl Advice {
+    /// Waits until the advised node has answered or failed. Cancel-safe.
+    pub async fn opened(&mut self) -> Opened {
+        let Some(opening) = &mut self.opening else { return std::future::pending().await };
+        let opened = opening.await;
+        self.opening = None;
+        opened
+    }
+
+    /// While the worker is about to change streams: when it gives up.
+    pub fn handover_end(&self) -> Option<Instant> {
+        self.next.as_ref().map(|(_, end)| *end)
+    }
+}
+
+impl Run {
+    pub(super) fn on_advice(&mut self, address: &str, now: Instant) {
+        let (client, advice) = (&self.worker.client, &mut self.advice);
+        let is_free = self.worker.session.node.is_none() && client.options().discover;
+        if !is_free || advice.opening.is_some() || advice.next.is_some() {
+            return;
+        }
+        if client.pool().known(address).is_none() {
+            // The node is new. The advice will come again.
+            self.session.refresh_nodes();
+            return;
+        }
+        // The pool picks another node if this one has just failed or sent workers away, or is behind a load balancer.
+        let node = client.pool().pick(Some(address), now);
+        if &*node.address == address && advice.stay.follows(address, now) && address != self.session.node() {
+            let (client, address) = (client.clone(), address.to_owned());
+            advice.opening = Some(async move { Wire::reach(&client, node).await.ok_or(address) }.boxed());
+        }
+    }
+
+    pub(super) fn on_opened(&mut self, opened: Opened, now: Instant) {
+        match opened {
+            Ok(wire) => self.advice.next = Some((wire, now + HANDOVER_MAX)),
+            Err(address) => {
+                self.advice.stay.not_reached(address, now);
+                if self.connecting.is_none() && self.move_at.is_none() {
+                    // The client would take a timeout for a sign of overload, and be slow to give up in a failover.
+                    self.worker.client.pool().mark_up(self.session.node());
+                }
+            }
+        }
+    }
+
+    /// Whether results are kept for the next stream. While a request is open they are not, as it may wait for work.
+    pub(super) fn keeps_results(&self) -> bool {
+        self.advice.next.is_some() && !self.session.awaits_lease()
+    }
+
+    pub(super) async fn change_streams_if_quiet(&mut self, now: Instant) {
+        let Some(end) = self.advice.handover_end() else { return };
+        if end <= now || self.connecting.is_some() || self.is_draining() {
+            self.advice.next = None;
+        } else if !self.session.awaits_lease()
+            && self.session.unacked() == 0
+            && let Some((wire, _)) = self.advice.next.take()
+        {
+            tracing::debug!(node = wire.node(), "moving to the node from which the jobs come");
+            self.on_new_stream(now);
+            if let Err(error) = self.session.move_to(wire).await {
+                self.on_broken(error);
+            }
+        }
+    }
+}
