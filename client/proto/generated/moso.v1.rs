@@ -792,8 +792,8 @@ pub struct JobSpec {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SubmitRequest {
     /// 16 bytes chosen by the client: 6 bytes of Unix time in ms, big endian, then 10 random ones (as in UUID version 7).
-    /// Its hash chooses one of the shards with which the cluster was created. To name any of the cluster's `open_shards`
-    /// instead, set its highest bit, and put the shard's number into its last two bytes, big endian.
+    /// A task without steps goes to the shard that is the home of its queue. To choose the shard of a task that has no unique
+    /// key, set the ID's highest bit, and put the shard's number into its last two bytes, big endian.
     #[prost(bytes = "bytes", tag = "1")]
     pub submission_id: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "2")]
@@ -1154,14 +1154,18 @@ pub struct SubmitAnswer {
 pub struct SubmitAnswers {
     #[prost(message, repeated, tag = "1")]
     pub answers: ::prost::alloc::vec::Vec<SubmitAnswer>,
+    /// as in the `homes` of Admin.Cluster. It rises when a queue moves to another shard
+    #[prost(uint64, tag = "2")]
+    pub homes_epoch: u64,
 }
 /// Why something was refused.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Fault {
-    /// The same call may succeed later after `unavailable`, `busy`, `not_leader` and `timeout`. After the last two, it may have
+    /// The same call may succeed later after `unavailable`, `busy`, `not_leader` and `timeout`. Except after `busy`, it may have
     /// taken effect. The other codes are final: `invalid`, `not_found`, `too_large`, `conflict`, `submission_expired`,
     /// `stale_attempt`, `foreign_lease`, `already_ended`, `wrong_state`, `version_mismatch`, `forbidden`, `unauthenticated`,
-    /// `file_quota`, `wrong_time`, `number_retired` and `internal`.
+    /// `file_quota`, `wrong_time`, `number_retired` and `internal`. If an earlier attempt of a submission got no answer,
+    /// `submission_expired` does not tell whether that one has created the task.
     #[prost(string, tag = "1")]
     pub code: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -3524,6 +3528,9 @@ pub struct WorkerFrame {
     /// at most 1,000. They are not acknowledged
     #[prost(message, repeated, tag = "9")]
     pub lost_outputs: ::prost::alloc::vec::Vec<LostOutput>,
+    /// In the last frame of a stream: the session continues at another node, so this one does not list the worker as silent.
+    #[prost(bool, tag = "10")]
+    pub moved: bool,
 }
 /// When a worker reconnects, to any node, it keeps its session number, and with it its leases.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3720,8 +3727,7 @@ pub struct JobResult {
     /// a JSON object of at most 256 KiB, such as a list of outputs
     #[prost(bytes = "bytes", tag = "11")]
     pub details: ::prost::bytes::Bytes,
-    /// What the job returns, for its owner alone: up to 3 KiB, or a file that was stored as a `value`. The output gives way, so
-    /// that both fit into 4 KiB.
+    /// What the job returns, for its owner alone: up to 64 KiB, or a file that was stored as a `value`.
     #[prost(message, optional, tag = "13")]
     pub value: ::core::option::Option<Data>,
     /// only with RELEASED
@@ -3757,6 +3763,14 @@ pub struct NodeFrame {
     /// only for workers with `serves_output`
     #[prost(message, repeated, tag = "9")]
     pub output_queries: ::prost::alloc::vec::Vec<OutputQuery>,
+    /// The API address of a node that leads shards from which this busy worker's jobs come. They cost the cluster about half
+    /// as much if the worker connects there. It is repeated about every 100 results, and may be ignored.
+    ///
+    /// To follow it, open a stream to that node. Once the old stream has answered your lease request and acknowledged all
+    /// results, send `moved` on it and `hello` on the new one. Then ignore advice for a time that grows with each move,
+    /// because no node is right for a queue that is split over many. Do the same if it names the node that you are at.
+    #[prost(string, tag = "10")]
+    pub advised_node: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Lease {
@@ -4757,7 +4771,7 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// The JSON that HTTP serves at `/v1/cluster`. Each of its `nodes` has the address of its `api`, and each of its `shards` the
-        /// number of its `leader`.
+        /// number of its `leader`. Its `homes` has the shards that take new tasks.
         /// @admission discovery
         pub async fn cluster(
             &mut self,
@@ -4856,7 +4870,7 @@ pub mod admin_server {
             request: tonic::Request<super::AuditRequest>,
         ) -> std::result::Result<tonic::Response<super::AuditList>, tonic::Status>;
         /// The JSON that HTTP serves at `/v1/cluster`. Each of its `nodes` has the address of its `api`, and each of its `shards` the
-        /// number of its `leader`.
+        /// number of its `leader`. Its `homes` has the shards that take new tasks.
         /// @admission discovery
         async fn cluster(
             &self,
@@ -9036,7 +9050,7 @@ pub struct AwaitAnswer {
     /// of the job among all that the stream has named, starting from 0
     #[prost(uint64, tag = "1")]
     pub position: u64,
-    /// Absent: ask AwaitJobs. The job had already ended or is not the caller's, or the node is busy or does not lead.
+    /// Absent: ask AwaitJobs. The job ended a while ago or is not the caller's, or the node is busy or does not lead.
     #[prost(message, optional, tag = "2")]
     pub end: ::core::option::Option<JobEnd>,
 }

@@ -17,7 +17,7 @@ pub enum Code {
     TooLarge = 3,
     /// The submission id was already used with different content.
     Conflict = 4,
-    /// The submission id is too old for repeats to be recognised. Use a new one.
+    /// The submission id is too old for repeats to be recognised. This attempt has created nothing.
     SubmissionExpired = 5,
     /// The result is for an attempt that is no longer current.
     StaleAttempt = 6,
@@ -50,10 +50,12 @@ pub enum Code {
     WrongTime = 19,
     /// A node with this number was removed, and a number is never used twice. Choose another one.
     NumberRetired = 20,
+    /// An attempt got no answer, and the cluster can no longer tell whether it has created the task. Only clients report this.
+    OutcomeUnknown = 21,
 }
 
 impl Code {
-    const ALL: [Code; 20] = [
+    const ALL: [Code; 21] = [
         Code::Invalid,
         Code::NotFound,
         Code::TooLarge,
@@ -74,6 +76,7 @@ impl Code {
         Code::FileQuota,
         Code::WrongTime,
         Code::NumberRetired,
+        Code::OutcomeUnknown,
     ];
 
     /// The name used in metadata and messages.
@@ -99,6 +102,7 @@ impl Code {
             Code::FileQuota => "file_quota",
             Code::WrongTime => "wrong_time",
             Code::NumberRetired => "number_retired",
+            Code::OutcomeUnknown => "outcome_unknown",
         }
     }
 

@@ -85,13 +85,15 @@ id_type!(
 const NAMES_SHARD: u8 = 0x80;
 const TIME_BITS: u8 = 0x03;
 
-/// The shard of a submission, on which all clients and nodes agree for ever: the one that its id [names](name_shard), or
-/// else one of the `shards` with which the cluster was created, by the FNV-1a hash of the id.
+/// The shard of a task with steps, on which all clients and nodes agree for ever: the one that its submission id
+/// [names](name_shard), or else one of the `shards` with which the cluster was created, by the FNV-1a hash of the id.
 pub fn shard_of_submission(submission: &[u8; 16], shards: u16) -> ShardId {
-    match names_shard(submission) {
-        true => ShardId(u16::from_be_bytes([submission[14], submission[15]])),
-        false => shard_of_bytes(submission, shards),
-    }
+    named_shard(submission).unwrap_or_else(|| shard_of_bytes(submission, shards))
+}
+
+/// The shard that a submission id [names](name_shard), if any.
+pub fn named_shard(submission: &[u8; 16]) -> Option<ShardId> {
+    names_shard(submission).then(|| ShardId(u16::from_be_bytes([submission[14], submission[15]])))
 }
 
 fn names_shard(submission: &[u8; 16]) -> bool {
@@ -117,12 +119,6 @@ pub fn within_shard(mut submission: [u8; 16]) -> [u8; 16] {
 /// owner's key of a task.
 pub fn shard_of_name(owner: &str, name: &str, shards: u16) -> ShardId {
     shard_of_bytes(owner.as_bytes().iter().chain(&[0]).chain(name.as_bytes()), shards)
-}
-
-/// The shard of the plain tasks with a unique key, among the `shards` with which the cluster was created. The owner plays
-/// no part, because a client may not know under which name it is authenticated.
-pub fn shard_of_unique_key(queue: &str, key: &str, shards: u16) -> ShardId {
-    shard_of_name(queue, key, shards)
 }
 
 fn shard_of_bytes<'a>(bytes: impl IntoIterator<Item = &'a u8>, shards: u16) -> ShardId {

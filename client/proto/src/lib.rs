@@ -17,7 +17,7 @@ mod tag;
 
 // The directories only group the sources. Public paths do not include them.
 pub use auth::{grant, secret};
-pub use cluster::{backup, health, level, setting, shards, view};
+pub use cluster::{backup, health, homes, level, setting, shards, view};
 #[cfg(feature = "server")]
 pub use grpc::admission;
 #[cfg(feature = "messages")]

@@ -33,6 +33,8 @@ pub mod kind {
     pub const NODE: &str = "node";
     /// [`super::ShardTable`]. There is one, named `table`.
     pub const SHARDS: &str = "shards";
+    /// [`crate::homes::Homes`]. There is one, named `table`.
+    pub const HOMES: &str = "homes";
     /// Fields that override those in the queue data for pilots. Named after the queue.
     pub const PANDA_QUEUE: &str = "panda_queue";
     /// [`super::share_rules::ShareRules`]. There is one, named `default`.
@@ -44,7 +46,7 @@ pub mod kind {
 
     /// The kinds that operators may change.
     pub fn all() -> Vec<&'static str> {
-        let basic = [QUEUE, SHARE, USER, TIMEOUTS, RULES, SETTING, NODE, SHARDS, PANDA_QUEUE];
+        let basic = [QUEUE, SHARE, USER, TIMEOUTS, RULES, SETTING, NODE, SHARDS, HOMES, PANDA_QUEUE];
         [&basic[..], &[SHARE_RULES, crate::exclusion::KIND, OUTAGES, BACKUP]].concat()
     }
 

@@ -1,5 +1,6 @@
 //! What every layer of a node needs: errors, limits, the clock, facts about the process, and supervision of its tasks.
 
+pub mod cgroup;
 pub mod clock;
 pub mod error;
 pub mod limits;

@@ -1,5 +1,6 @@
-//! Resources used by this process, for people. A figure that the system does not provide is 0.
+//! Resources used by this process. A figure that the system does not provide is 0.
 
+use crate::cgroup::Cgroups;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::statvfs::statvfs;
 use nix::sys::time::TimeVal;
@@ -35,6 +36,22 @@ pub fn thread_cpu_us() -> u64 {
 fn cpu_us_of(who: UsageWho) -> u64 {
     let us = |time: TimeVal| time.tv_sec() as u64 * 1_000_000 + time.tv_usec() as u64;
     getrusage(who).map_or(0, |usage| us(usage.user_time()) + us(usage.system_time()))
+}
+
+/// The cores that this process may keep busy. A quota can make that a fraction.
+pub fn usable_cores() -> f64 {
+    let quota = Cgroups::of_this_process().cpu_limit().unwrap_or(f64::MAX);
+    quota.min(std::thread::available_parallelism().map_or(1, usize::from) as f64)
+}
+
+/// The time for which the machine's cores have been idle, in total, µs.
+pub fn machine_idle_us() -> u64 {
+    let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
+    uptime
+        .split_whitespace()
+        .nth(1)
+        .and_then(|idle_s| idle_s.parse::<f64>().ok())
+        .map_or(0, |idle_s| (idle_s * 1e6) as u64)
 }
 
 /// Bytes that this process has caused to be written to disks.

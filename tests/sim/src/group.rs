@@ -367,8 +367,8 @@ impl Group {
         folders.slow = !around.env.calm && around.env.once_in(2);
         folders.full = !around.env.calm && around.env.once_in(100);
         let (mut out, mut sent) = (std::mem::take(&mut self.out), Outgoing::default());
-        let now = Now { mono_ms: around.mono_ms, wall_ms: around.wall_ms };
-        let is_needless = !self.raft.has_work() && self.raft.due_ms().is_none_or(|due_ms| due_ms > now.mono_ms);
+        let now = Now { mono_us: around.mono_ms * 1_000, wall_ms: around.wall_ms };
+        let is_needless = !self.raft.has_work() && self.raft.due_ms().is_none_or(|due_ms| due_ms > around.mono_ms);
         let before = (self.core().serves(), self.core().replica_ref().applied_index());
         let turned = self.raft.turn(now, &mut sent, folders, &mut out);
         let is_same = before == (self.core().serves(), self.core().replica_ref().applied_index()) && out.role.is_none();

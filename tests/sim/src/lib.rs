@@ -15,6 +15,7 @@
 //! calls.rs submitter.rs worker.rs operator.rs history.rs      clients, and what they were told
 //! workflows/             tasks with steps, effects and blobs: their clients and checks
 //! growth/                a run of its own: how a cluster adds shards
+//! homes/                 a run of its own: how unique keys and repeats stay right while homes move
 //! membership/            a run of its own: how replicas move between nodes
 //! oracle.rs oracle/ gates.rs rules.rs members_log.rs stored.rs watch.rs leaderships.rs violation.rs    the invariants
 //! trace.rs coverage.rs trim.rs      the record of a run, counts, and minimising a failing plan
@@ -30,6 +31,7 @@ mod gates;
 mod group;
 pub mod growth;
 mod history;
+pub mod homes;
 mod leaderships;
 mod local;
 mod log;

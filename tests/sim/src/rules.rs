@@ -14,7 +14,7 @@ pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool 
     let parked = matches!(from, Some(Waiting | Defined | Throttled | Activated));
     let consequence = is_consequence(from, to);
     match command {
-        Command::Submit(_) | Command::SubmitUnlessWaiting(_) => {
+        Command::Submit(_) | Command::SubmitUnlessWaiting(_) | Command::SubmitAtHome(_) => {
             from.is_none() && matches!(to, Waiting | Defined | Activated)
         }
         Command::Lease { .. } => matches!(from, None | Some(Activated)) && to == Sent,
@@ -37,7 +37,7 @@ pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool 
         Command::Plan { .. } => {
             consequence || (from.is_none() && matches!(to, Waiting | Defined | Throttled | Activated))
         }
-        Command::Retention(_) => false,
+        Command::Retention(_) | Command::Home(_) => false,
         Command::Prune { .. } | Command::Progress(_) | Command::Level(_) | Command::Extend(_) => false,
         Command::SubmitWorkflow(_) | Command::Update(_) | Command::Blobs(_) | Command::Schedule(_) => false,
     }

@@ -146,6 +146,29 @@ fn a_seed_run_twice_gives_the_same_events() {
 }
 
 #[test]
+fn keys_and_repeats_stay_unique_while_homes_move() {
+    let mut coverage = Coverage::default();
+    for seed in 0..400 {
+        coverage.add(&sim::homes::run(seed).unwrap());
+    }
+    let least = [
+        ("handovers", 1_000),
+        ("late handovers", 100),
+        ("repeats recognised by a former home", 300),
+        ("repeats refused as too old", 100),
+        ("duplicates in a former home", 1_000),
+        ("retries away from home", 300),
+        ("retries refused because another shard has the key", 300),
+        ("retries voided", 100),
+        ("releases", 100),
+        ("restores with a key in two shards", 20),
+    ];
+    for (what, least) in least {
+        assert!(coverage.of(what) >= least, "{what}: at least {least} are expected\n{coverage}");
+    }
+}
+
+#[test]
 fn clusters_add_shards() {
     let mut coverage = Coverage::default();
     (0..60).for_each(|seed| coverage.add(&sim::growth::run(seed)));

@@ -32,8 +32,6 @@ pub struct NodeHealth {
     pub unreached_shards: u32,
     /// Number of its threads that own shards.
     pub reactors: u32,
-    /// The number of cores that it has recently kept busy, rounded down.
-    pub busy_cores: Option<u32>,
     /// Number of shards that it knows, also after a restart.
     pub shards: u16,
     /// The names of its background tasks that have failed, and have not yet recovered.
@@ -172,8 +170,8 @@ pub struct Status {
     pub health: Vec<NodeHealth>,
     /// Number of shards with which the cluster was created.
     pub founding_shards: u16,
-    /// The shards that new tasks should go to.
-    pub open_shards: Vec<u16>,
+    /// The shards that new tasks should go to. Homes that are full or have lost their majority are replaced by other shards.
+    pub homes: crate::homes::Homes,
     /// The shards whose replicas are changing.
     pub moves: Vec<Move>,
     /// When `moso backup create` last succeeded, Unix time in ms.
@@ -200,15 +198,15 @@ impl Status {
             time_ms: u64,
             health: Vec<NodeHealth>,
             founding_shards: u16,
-            open_shards: Vec<u16>,
+            homes: crate::homes::Homes,
             moves: Vec<Move>,
             last_backup_ms: Option<u64>,
             failed_payloads: Vec<FailedPayloads>,
         }
-        let Further { time_ms, health, founding_shards, open_shards, moves, last_backup_ms, failed_payloads } =
+        let Further { time_ms, health, founding_shards, homes, moves, last_backup_ms, failed_payloads } =
             serde_json::from_str(json)?;
         let cluster = serde_json::from_str(json)?;
-        Ok(Status { cluster, time_ms, health, founding_shards, open_shards, moves, last_backup_ms, failed_payloads })
+        Ok(Status { cluster, time_ms, health, founding_shards, homes, moves, last_backup_ms, failed_payloads })
     }
 
     /// The health of a node, with nothing set if it has not reported any.

@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod health;
+pub mod homes;
 pub mod level;
 pub mod setting;
 pub mod shards;

@@ -5,7 +5,7 @@ pub const PYTHON: &str = "python function call";
 /// The name that stored tasks may have for [`PYTHON`]. New tasks never get it.
 pub const STORED_PYTHON: &str = "python call";
 /// Maximum size of a value that travels with its result, bytes. Every replica keeps it with the job.
-pub const VALUE_INLINE_BYTES_MAX: usize = 3 << 10;
+pub const VALUE_INLINE_BYTES_MAX: usize = 64 << 10;
 /// Maximum size of a returned value, bytes. It passes through the log of a shard, which delays other jobs.
 pub const VALUE_BYTES_MAX: usize = 100 << 20;
 /// Maximum number of jobs for which one call waits: their shard looks at each.

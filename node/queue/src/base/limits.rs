@@ -35,10 +35,16 @@ pub const ENTRY_COMMANDS_MAX: usize = 4_096;
 pub const ENTRY_BYTES_MAX: usize = SUBMISSION_BYTES_MAX + 512 * 1024;
 /// Maximum number of classes in a shard. A lease request checks every class of its queue.
 pub const CLASSES_MAX: usize = 65_536;
-/// Maximum number of submissions that a shard remembers to recognise repeats, 48 B each.
-pub const DEDUP_MAX: usize = 262_144;
-/// How long submissions are remembered, ms: far longer than clients retry.
+/// How long submissions are remembered to recognise repeats, ms: far longer than clients retry.
 pub const DEDUP_WINDOW_MS: u64 = 3_600_000;
+/// A shard that remembers more submissions than this forgets them sooner. Each takes about 64 B.
+pub const DEDUP_KEPT: usize = 1 << 20;
+/// But never sooner than this, ms: a client's retry budget, and as much again for a slow clock.
+pub const DEDUP_WINDOW_MIN_MS: u64 = 120_000;
+/// A shard that remembers this many refuses further submissions. That takes 70,000 a second.
+pub const DEDUP_MAX: usize = 8 << 20;
+/// Number of points in a page of keys or claims. Reading or importing one takes a few milliseconds.
+pub const HOME_PAGE_POINTS: usize = 4_096;
 /// Maximum time by which a client's clock may be ahead, ms.
 pub const CLOCK_AHEAD_MAX_MS: u64 = 3_600_000;
 /// A larger step of a shard's time is a jump, ms. A shard that has a leader gets an entry every minute.

@@ -6,6 +6,7 @@ pub mod duties;
 pub mod feeding;
 #[cfg(test)]
 mod fixtures;
+pub mod homes;
 pub mod leases;
 pub mod ready_jobs;
 pub mod retry;

@@ -128,7 +128,7 @@ impl ArchivedTask {
                 continue;
             };
             // The job loses its record, so the command has what is kept of its last attempt.
-            let report = Report { details: log_of(&job.report.details), ..job.report.clone() };
+            let report = Report { details: log_of(&job.report.details), value: None, ..job.report.clone() };
             let errors: usize = report.errors.iter().map(|(source, _, text)| source.len() + text.len()).sum();
             bytes += body.len() + errors + report.output.len() + report.details.len() + 256;
             retry.push((EndedJob { report, ..job.clone() }, body));

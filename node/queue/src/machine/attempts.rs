@@ -60,7 +60,7 @@ impl Machine {
             self.logged.insert(Logged { progress, lost_at: Some((key.queue, (**worker).into())) });
         }
         if has_run(job, report) || !given_back {
-            keep(&Attempt { is_counted: is_counted && !given_back, ..attempt }, effects);
+            keep(Attempt { is_counted: is_counted && !given_back, ..attempt }, effects);
         }
     }
 
@@ -82,7 +82,7 @@ impl Machine {
             (Arc::make_mut(&mut end.key).queue, end.worker) = (queue, worker.into());
         }
         let late_after_cpu_ms = Some(progress.used.cpu_ms);
-        keep(&Attempt { late_after_cpu_ms, is_counted: false, ..with_progress(end, &progress) }, effects);
+        keep(Attempt { late_after_cpu_ms, is_counted: false, ..with_progress(end, &progress) }, effects);
     }
 
     /// Completes the record of a job that ends, and keeps its attempt if that record cannot stand for it.
@@ -99,7 +99,7 @@ impl Machine {
             if progress.heartbeat_ms == 0 && end.job.leased_ms >= end.job.ready_ms {
                 return;
             }
-            keep(&attempt, effects);
+            keep(attempt, effects);
         }
         end.job.ttl_ms = 0;
     }
@@ -111,7 +111,7 @@ impl Machine {
             effects.earlier_ends.push((end.job.seq, end.ended_ms, record));
         }
         if self.level.keeps_attempts() && end.has_attempt() {
-            keep(&Attempt::of(end), effects);
+            keep(Attempt::of(end), effects);
         }
     }
 
@@ -167,7 +167,9 @@ fn with_progress(mut end: EndedJob, progress: &Progress) -> Attempt {
     Attempt { heartbeat_ms: progress.heartbeat_ms, log_url: progress.log_url.clone(), ..Attempt::of(end) }
 }
 
-fn keep(attempt: &Attempt, effects: &mut Effects) {
+fn keep(mut attempt: Attempt, effects: &mut Effects) {
+    // A value is only ever read from the record of the job.
+    attempt.end.report.drop_value();
     let record = effects.record(|out| attempt.encode(out));
     effects.attempts.push((attempt.end.job.seq, attempt.end.ended_ms, record));
 }
@@ -175,4 +177,26 @@ fn keep(attempt: &Attempt, effects: &mut Effects) {
 /// Whether a job's current attempt has begun, by its record or its worker's report.
 pub(super) fn has_run(job: &Job, report: &Report) -> bool {
     job.started_ms > 0 || report.started_ms > 0 || report.cpu_ms > 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::records::command::{Command, JobResult, Outcome, Submit};
+    use crate::records::job::Value;
+
+    #[test]
+    fn only_the_record_of_the_job_has_the_value() {
+        let (mut machine, mut effects) = (Machine::new(moso_proto::ShardId(1)), Effects::default());
+        (machine.level.0, machine.now_ms) = (moso_proto::level::LEVEL, 1_000);
+        machine.apply_command(Command::Submit(Submit { array: 1, ..Submit::default() }.into()), &mut effects);
+        let report = Report { cpu_ms: 1, value: Some(Value::Bytes("value".into())), ..Report::default() };
+        for (attempt, outcome) in [(1, Outcome::Postponed { delay_ms: 0 }), (2, Outcome::Finished)] {
+            machine.lease((7, "w"), 1_000, attempt, 0, &[2], &mut effects);
+            let result = JobResult { seq: 2, attempt, outcome, report: Some(Box::new(report.clone())), then: None };
+            machine.results(7, vec![result], &mut effects);
+        }
+        assert_eq!(Attempt::decode(2, effects.attempts[0].2.clone()).unwrap().end.report.value, None);
+        assert_eq!(EndedJob::decode(2, effects.ended_jobs[0].2.clone()).unwrap().report, report);
+    }
 }

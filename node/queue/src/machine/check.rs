@@ -72,6 +72,8 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
             remade: _,
             schedules: _,
             retention: _,
+            home: _,
+            claims: _,
             schedule_wakes,
             by_owner,
             due_workflows,
@@ -93,6 +95,8 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
     same("usage", memory.usage.values(), loaded.usage.values())?;
     same("counter", memory.counters.values(), loaded.counters.values())?;
     same("queue usage", memory.queue_use.values(), loaded.queue_use.values())?;
+    same("home", memory.home.values(), loaded.home.values())?;
+    same("claim", memory.claims.values(), loaded.claims.values())?;
     same("jump", memory.jumps.values(), loaded.jumps.values())?;
     same("progress", memory.logged.values(), loaded.logged.values())?;
     same("setback", memory.setbacks.values(), loaded.setbacks.values())?;

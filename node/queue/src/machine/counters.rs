@@ -56,6 +56,10 @@ impl Machine {
         let mut effects = Effects::default();
         self.change_counters(|counters| counters.restored = true);
         self.counters.take_marks(&mut effects);
+        // The shards were copied at different moments, so they may disagree about their homes.
+        self.home.remove(&());
+        self.home.take_marks(&mut effects);
+        self.drop_claims(moso_proto::homes::Range::ALL, &mut effects);
         effects.rows
     }
 

@@ -72,7 +72,7 @@ impl Machine {
 
     fn check_extension(&self, extend: &Extend) -> Result<(), Refusal> {
         let refuse = |code, text: String| Err(Refusal::new(code, text));
-        self.check_id(&extend.submission)?;
+        self.check_new_id(&extend.submission)?;
         let ended = extend.ended.as_ref().filter(|_| extend.round == self.rounds).map(|ended| &ended.0);
         let Some(task) = self.task(extend.task).or(ended.map(|ended| &ended.task)) else {
             return refuse(

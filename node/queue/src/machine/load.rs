@@ -190,6 +190,8 @@ impl Machine {
             Some(&rows::USAGE) => drop(self.usage.load(key, value, Loading)?),
             Some(&rows::QUEUE_USE) => drop(self.queue_use.load(key, value, Loading)?),
             Some(&rows::RETENTION) => self.retention.load(key, value, Loading)?,
+            Some(&rows::HOME) => self.home.load(key, value, Loading)?,
+            Some(&rows::CLAIM) => drop(self.claims.load(key, value, Loading)?),
             Some(&rows::JUMPS) => self.jumps.load(key, value, Loading)?,
             Some(&rows::SETBACKS) => drop(self.setbacks.load(key, value, Loading)?),
             Some(&rows::FAILED_STARTS) => drop(self.failed_starts.load(key, value, Loading)?),

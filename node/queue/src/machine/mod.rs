@@ -16,6 +16,7 @@ pub mod check;
 mod counters;
 mod ended;
 mod extend;
+mod home;
 mod lease;
 mod load;
 mod near;
@@ -24,6 +25,7 @@ mod notices;
 mod plan;
 mod reclass;
 mod refusal;
+mod repeats;
 mod replay;
 mod results;
 mod schedules;
@@ -43,9 +45,9 @@ use crate::machine::tables::{
 };
 use crate::records::command::{Command, Reply, read_entry};
 use crate::records::effect::Effects;
+use crate::records::home::{Claim, Home};
 use crate::records::job::{Job, Progress, Reason, Report, WorkDone};
 use crate::records::notice::Notices;
-use crate::records::origin::UniqueKey;
 use crate::records::remake::Remade;
 use crate::records::retention::Retention;
 use crate::records::schedule::{Schedule, ScheduleKey};
@@ -59,7 +61,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub use load::MetaRecord;
-pub use submit::submission_time_ms;
+pub use repeats::submission_time_ms;
 
 /// A job that ends: how, and why.
 type End = (u64, JobState, Reason, Report);
@@ -97,6 +99,8 @@ pub struct Machine {
     pub(crate) remade: Records<Remade>,
     pub(crate) schedules: Records<Schedule>,
     pub(crate) retention: Records<Retention>,
+    pub(crate) home: Records<Home>,
+    pub(crate) claims: Records<Claim>,
     /// Indexes of live workflows, notifications and schedules. Loading rebuilds them.
     pub(crate) by_owner: BTreeSet<(Arc<str>, u64)>,
     pub(crate) due_workflows: BTreeSet<u64>,
@@ -137,6 +141,8 @@ impl Machine {
             remade: Records::default(),
             schedules: Records::default(),
             retention: Records::default(),
+            home: Records::default(),
+            claims: Records::default(),
             by_owner: BTreeSet::new(),
             due_workflows: BTreeSet::new(),
             due_notices: BTreeSet::new(),
@@ -175,6 +181,8 @@ impl Machine {
         self.remade.take_marks(effects);
         self.schedules.take_marks(effects);
         self.retention.take_marks(effects);
+        self.home.take_marks(effects);
+        self.claims.take_marks(effects);
         Ok(())
     }
 
@@ -183,6 +191,8 @@ impl Machine {
         match command {
             Command::Submit(submit) => self.submit(*submit, effects),
             Command::SubmitUnlessWaiting(submit) => self.submit_unless_waiting(*submit, effects),
+            Command::SubmitAtHome(routed) => self.submit_at_home(*routed, effects),
+            Command::Home(command) => self.change_home(*command, effects),
             Command::RetryAll { not_before_ms, tasks } => self.retry_all(not_before_ms, tasks, effects),
             Command::Retention(command) => self.change_retention(*command, effects),
             Command::Lease { session, worker, ttl_ms, request, queue, jobs } => {
@@ -229,7 +239,7 @@ impl Machine {
     pub fn level(&self) -> u32 {
         self.level.0
     }
-    /// How often ended jobs have run again.
+    /// Rises whenever a retry that was prepared before must not be applied any more, above all with each other retry.
     pub fn rounds(&self) -> u64 {
         self.rounds
     }
@@ -275,10 +285,6 @@ impl Machine {
     pub fn newest_tasks(&self) -> impl Iterator<Item = &Task> {
         self.tasks.values().rev().map(|t| &**t)
     }
-    /// The live task that has this unique key.
-    pub fn task_with_key(&self, key: UniqueKey) -> Option<&Task> {
-        self.tasks.with_key(&key.into())
-    }
 
     /// The live task with this job.
     pub fn task_of(&self, job: u64) -> Option<&Task> {
@@ -322,7 +328,7 @@ impl Machine {
             + self.tasks.len() * 40
             + self.classes.memory_bytes()
             + self.tallies.memory_bytes()
-            + self.known.len() * 64
+            + (self.known.len() + self.claims.len()) * 64
             + self.holders.len() * 96
             + (self.logged.len() + self.setbacks.len()) * 192
             + (self.workflows.len() + self.notices.len()) * 512
@@ -370,6 +376,8 @@ impl Machine {
                 self.remade.digest(),
                 self.schedules.digest(),
                 self.retention.digest(),
+                self.home.digest(),
+                self.claims.digest(),
             ])
             .fold(sum.wrapping_add(self.ended_jobs), u64::wrapping_add)
     }

@@ -181,4 +181,9 @@ impl Level {
     pub fn tracks_history(self) -> bool {
         self.0 >= 10
     }
+
+    /// A busy shard refuses submissions instead of forgetting recent ones.
+    pub fn keeps_recent_submissions(self) -> bool {
+        self.0 >= 11
+    }
 }

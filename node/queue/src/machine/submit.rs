@@ -1,11 +1,9 @@
-//! Processes submissions: recognises repeats, checks, and creates tasks.
+//! Processes submissions: checks them, and creates tasks.
 
 use super::Machine;
+use super::repeats::CHECK_CLOCKS;
 use crate::base::error::Refusal;
-use crate::base::limits::{
-    ARRAY_JOBS_MAX, CLOCK_AHEAD_MAX_MS, DEDUP_MAX, DEDUP_WINDOW_MS, JUMP_MS, LIVE_JOBS_MAX, SEQ_MAX,
-    SUBMISSION_EDGES_MAX, SUBMISSION_JOBS_MAX,
-};
+use crate::base::limits::{ARRAY_JOBS_MAX, LIVE_JOBS_MAX, SEQ_MAX, SUBMISSION_EDGES_MAX, SUBMISSION_JOBS_MAX};
 use crate::machine::tables::Known;
 use crate::records::class::{ClassId, ClassKey};
 use crate::records::command::{Reply, Submit};
@@ -15,24 +13,6 @@ use crate::records::job::{Job, Reason};
 use crate::records::task::Task;
 use crate::records::task::rest::room;
 use moso_proto::{Code, JobState};
-
-/// Ends the refusals for which a clock may be to blame. The node adds what it knows about them.
-const CHECK_CLOCKS: &str = "check the clocks of the client and the nodes";
-
-/// The time in submission ids has 48 bits.
-const ID_TIME_MAX_MS: u64 = (1 << 48) - 1;
-
-/// The Unix time in ms with which a submission id begins.
-pub fn submission_time_ms(submission: &[u8; 16]) -> u64 {
-    submission[..6].iter().fold(0, |sum, &byte| sum << 8 | u64::from(byte))
-}
-
-/// The smallest submission id with this time.
-fn submission_at(time_ms: u64) -> [u8; 16] {
-    let mut id = [0; 16];
-    id[..6].copy_from_slice(&time_ms.to_be_bytes()[2..]);
-    id
-}
 
 impl Machine {
     pub(super) fn submit(&mut self, mut submit: Submit, effects: &mut Effects) -> Reply {
@@ -52,19 +32,28 @@ impl Machine {
 
     pub(super) fn submit_unless_waiting(&mut self, mut submit: Submit, effects: &mut Effects) -> Reply {
         self.note_body_type(&mut submit);
-        let has_started = |task: &&Task| task.ended() > 0 || self.jobs_of(task.seq).any(|job| job.attempt > 0);
-        let holder = submit.unique_key().and_then(|key| self.tasks.with_key(key)).filter(has_started);
+        let holder = submit.unique_key().and_then(|key| self.tasks.with_key(key)).filter(|task| self.has_started(task));
         if let Some(seq) = holder.map(|task| task.seq)
             && self.known.get(&submit.submission).is_none()
         {
             if let Err(refusal) = self.check_submission(&submit) {
                 return Reply::Refused(refusal);
             }
-            self.task_bytes -= self.tasks[&seq].memory_bytes();
-            self.tasks.free_key(seq);
-            self.task_bytes += self.tasks[&seq].memory_bytes();
+            self.free_key(seq);
         }
         self.submit(submit, effects)
+    }
+
+    pub(super) fn has_started(&self, task: &Task) -> bool {
+        task.ended() > 0 || self.jobs_of(task.seq).any(|job| job.attempt > 0)
+    }
+
+    /// Takes the unique key from a task, if it is live and has one.
+    pub(super) fn free_key(&mut self, seq: u64) {
+        let Some(task) = self.task(seq).filter(|task| task.unique_key().is_some()) else { return };
+        self.task_bytes -= task.memory_bytes();
+        self.tasks.free_key(seq);
+        self.task_bytes += self.tasks[&seq].memory_bytes();
     }
 
     /// Makes the body type a part of the classes, so that only workers that understand it get the jobs.
@@ -78,22 +67,10 @@ impl Machine {
         }
     }
 
-    /// The reply to a repeated submission. `None`: its id is new.
-    pub(super) fn repeated(&self, submission: &[u8; 16], content: u64) -> Option<Reply> {
-        let known = self.known.get(submission)?;
-        if known.content != content {
-            let task = self.shard.id(known.task);
-            let text =
-                format!("this submission ID was already used for task {task} with different content: use a new ID");
-            return Some(Reply::Refused(Refusal::new(Code::Conflict, text)));
-        }
-        Some(Reply::Submitted { task: known.task, jobs: known.jobs, repeated: true })
-    }
-
     /// Checks what depends on the machine's state, and what its invariants require. The API has checked names and
     /// bodies before.
     pub(super) fn check_submission(&self, submit: &Submit) -> Result<Dependencies, Refusal> {
-        self.check_id(&submit.submission)?;
+        self.check_new_id(&submit.submission)?;
         if submit.expires_at_ms > 0 && submit.expires_at_ms <= self.now_ms {
             return Err(Refusal::new(
                 Code::WrongTime,
@@ -136,31 +113,6 @@ impl Machine {
             ));
         }
         dependencies(submit)
-    }
-
-    /// Refuses the id of a submission that would not be recognised if it were repeated.
-    pub(super) fn check_id(&self, submission: &[u8; 16]) -> Result<(), Refusal> {
-        let picked = submission_time_ms(submission);
-        // The floor is only raised once a minute, so it may be behind.
-        let floor_ms = self.dedup_floor_ms.max(self.before_ms(DEDUP_WINDOW_MS));
-        let floor_ms = floor_ms.max(self.jumps().forgotten_ms.min(self.now_ms.saturating_sub(DEDUP_WINDOW_MS)));
-        if picked < floor_ms {
-            return Err(Refusal::new(
-                Code::SubmissionExpired,
-                format!(
-                    "the submission ID has expired (its timestamp is {picked} ms, and the oldest accepted is {} \
-                     ms): use a new ID, or {CHECK_CLOCKS}",
-                    floor_ms
-                ),
-            ));
-        }
-        if picked > self.now_ms.saturating_add(CLOCK_AHEAD_MAX_MS) {
-            return Err(Refusal::new(
-                Code::WrongTime,
-                format!("the timestamp in the submission ID is more than an hour in the future: {CHECK_CLOCKS}"),
-            ));
-        }
-        Ok(())
     }
 
     fn accept(&mut self, submit: Submit, deps: Dependencies, effects: &mut Effects) -> Reply {
@@ -269,41 +221,6 @@ impl Machine {
         }
         self.tasks.edit(task_seq).expect("just made").counts = counts;
     }
-
-    pub(super) fn remember(&mut self, submission: [u8; 16], known: Known) {
-        self.known.insert(submission, known);
-        if self.known.len() <= DEDUP_MAX {
-            return;
-        }
-        // Forget the oldest sixteenth at once, and make its time the floor, so that none of these can pass for new.
-        let keep = self.known.iter().nth(DEDUP_MAX / 16).map_or(0, |(id, _)| submission_time_ms(&id));
-        // Ids from a wrong clock must not crowd out recent ones. Their repeats are refused as too far ahead.
-        let ahead = submission_at(self.now_ms.saturating_add(CLOCK_AHEAD_MAX_MS + 1).min(ID_TIME_MAX_MS));
-        match keep + JUMP_MS > self.now_ms && self.known.has_from(ahead) {
-            true => self.known.forget_from(ahead),
-            false => self.forget_below(keep + 1),
-        }
-    }
-
-    pub(super) fn prune(&mut self, mut below_ms: u64) -> Reply {
-        if self.level.prunes_by_age() {
-            // The floor rises only as far as it must, so that a wrong clock alone cannot lift it into the future.
-            let old = submission_at(below_ms.min(self.before_ms(DEDUP_WINDOW_MS)).min(ID_TIME_MAX_MS));
-            below_ms = self.known.last_below(old).map_or(0, |id| submission_time_ms(&id) + 1);
-        }
-        self.forget_below(below_ms);
-        self.prune_notices();
-        Reply::Done
-    }
-
-    fn forget_below(&mut self, below_ms: u64) {
-        let below_ms = below_ms.min(ID_TIME_MAX_MS);
-        if below_ms <= self.dedup_floor_ms {
-            return;
-        }
-        self.dedup_floor_ms = below_ms;
-        self.known.forget_below(submission_at(below_ms));
-    }
 }
 
 /// The dependencies in a submission. Refuses unknown positions and cycles.
@@ -342,15 +259,4 @@ fn dependencies(submit: &Submit) -> Result<Dependencies, Refusal> {
         ));
     }
     Ok(deps)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn submission_ids_order_by_time() {
-        assert_eq!(submission_time_ms(&submission_at(1_700_000_000_123)), 1_700_000_000_123);
-        assert!(submission_at(5) < submission_at(6));
-    }
 }

@@ -130,6 +130,7 @@ impl Machine {
         self.keep_last(&mut ended, was_leased, effects);
         let record = effects.record_of(&ended);
         if step.is_some() {
+            // With the value, because this row outlives the archive, and those who await the job read it.
             effects.rows.push(Row::Put(rows::ended_job(seq), record.clone()));
         }
         if let Some(output) = output {

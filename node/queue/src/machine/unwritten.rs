@@ -12,7 +12,7 @@ use crate::records::rows::Row;
 use crate::records::time::Position;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{Bound, Range};
 use std::sync::{Arc, Weak};
 
 /// A record to write; `None`: to delete.
@@ -83,7 +83,84 @@ struct Rows {
     submissions_from: Option<[u8; 16]>,
     /// The lengths of `ended_jobs` and `ended_tasks` whenever an era began.
     eras: Vec<(usize, usize)>,
-    keyed: Vec<Row>,
+    keyed: RowChanges,
+}
+
+/// The net effect of changes of [rows](crate::records::rows). It is sorted, because reads look up rows on the reactor,
+/// and a million may be unwritten.
+#[derive(Default)]
+pub struct RowChanges {
+    /// Start and end of the deleted ranges, which do not overlap.
+    deleted: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// These are newer than any deleted range that contains them. `None`: the row is deleted.
+    rows: BTreeMap<Vec<u8>, Option<Bytes>>,
+}
+
+impl RowChanges {
+    fn add(&mut self, row: Row) {
+        match row {
+            Row::Put(key, value) => drop(self.rows.insert(key, Some(value))),
+            Row::Delete(key) => drop(self.rows.insert(key, None)),
+            Row::DeleteRange(keys) if keys.is_empty() => {}
+            Row::DeleteRange(mut keys) => {
+                self.rows.extract_if(keys.clone(), |_, _| true).for_each(drop);
+                let overlapping: Vec<_> = self.deleted_among(&keys).collect();
+                for other in overlapping {
+                    self.deleted.remove(&other.start);
+                    keys = keys.start.min(other.start)..keys.end.max(other.end);
+                }
+                self.deleted.insert(keys.start, keys.end);
+            }
+        }
+    }
+
+    fn deleted_among(&self, keys: &Range<Vec<u8>>) -> impl Iterator<Item = Range<Vec<u8>>> {
+        let before_end = self.deleted.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(&keys.end[..])));
+        before_end.rev().take_while(move |(_, end)| **end > keys.start).map(|(start, end)| start.clone()..end.clone())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.deleted.is_empty() && self.rows.is_empty()
+    }
+
+    /// The latest value of a row. `None`: it is unchanged; `Some(None)`: it is deleted.
+    pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        let range = self.deleted.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
+        self.rows.get(key).cloned().or(range.filter(|(_, end)| key < end.as_slice()).map(|_| None))
+    }
+
+    /// At most this many stored rows with these keys are deleted. A read with a limit must take as many more.
+    pub fn deleted_max(&self, keys: &Range<Vec<u8>>) -> usize {
+        match self.deleted_among(keys).next() {
+            Some(_) => usize::MAX,
+            None => self.rows.range(keys.clone()).filter(|(_, value)| value.is_none()).count(),
+        }
+    }
+
+    /// Applies the changes of the rows with these keys to stored ones.
+    pub fn applied_to(&self, keys: &Range<Vec<u8>>, stored: Vec<(Vec<u8>, Bytes)>) -> BTreeMap<Vec<u8>, Bytes> {
+        let new = self.rows.range(keys.clone()).filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
+        stored.into_iter().filter(|(key, _)| self.get(key).is_none()).chain(new).collect()
+    }
+
+    /// The changes, in an order in which they can be written.
+    fn iter(&self) -> impl Iterator<Item = Row> {
+        let ranges = self.deleted.iter().map(|(start, end)| Row::DeleteRange(start.clone()..end.clone()));
+        ranges.chain(self.rows.iter().map(|(key, value)| match value {
+            Some(value) => Row::Put(key.clone(), value.clone()),
+            None => Row::Delete(key.clone()),
+        }))
+    }
+
+    fn count(&self) -> usize {
+        self.deleted.len() + self.rows.len()
+    }
+
+    /// Approximate size.
+    fn bytes(&self) -> usize {
+        let rows = self.rows.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
+        rows.chain(self.deleted.iter().map(|(start, end)| start.len() + end.len())).sum()
+    }
 }
 
 impl Rows {
@@ -138,7 +215,7 @@ impl Unwritten {
             rows.ended_rests.retain(|(seq, ..)| !rows.erased.contains_key(seq));
             rows.bodies_kept.retain(|(seq, _)| !rows.erased.contains_key(seq));
         }
-        rows.keyed.append(&mut effects.rows);
+        effects.rows.drain(..).for_each(|row| rows.keyed.add(row));
         rows.submissions.append(&mut effects.submissions);
         // After a jump of the time, a later entry may add ids to a range that is forgotten here.
         if let Some(below) = effects.submissions_below.take() {
@@ -154,6 +231,11 @@ impl Unwritten {
     /// A body that may not be in the store yet.
     pub fn body(&self, seq: u64) -> Option<Bytes> {
         self.bodies.get(seq).or_else(|| self.bodies_on_their_way.upgrade()?.get(seq))
+    }
+
+    /// Whether a stored body is to be deleted. [`Unwritten::body`] may still return it.
+    pub fn drops_body(&self, seq: u64) -> bool {
+        self.bodies.get(seq).is_none() && self.rows.bodies_dropped.contains(&seq)
     }
 
     /// As [`Changes::ended_jobs`]. The last record of a job counts, and an empty one says that it was started again.
@@ -176,12 +258,14 @@ impl Unwritten {
         &self.rows.changes
     }
 
-    /// Whether any row with one of these keys may differ from the stored one.
-    pub fn changes_rows(&self, keys: &Range<Vec<u8>>) -> bool {
-        self.rows.keyed.iter().any(|row| match row {
-            Row::Put(key, _) | Row::Delete(key) => keys.contains(key),
-            Row::DeleteRange(deleted) => deleted.start < keys.end && keys.start < deleted.end,
-        })
+    /// A copy of the changes of the rows with these keys.
+    pub fn rows(&self, wanted: impl IntoIterator<Item = Range<Vec<u8>>>) -> RowChanges {
+        let (all, mut copy) = (&self.rows.keyed, RowChanges::default());
+        for keys in wanted.into_iter().filter(|keys| !keys.is_empty()) {
+            copy.deleted.extend(all.deleted_among(&keys).map(|deleted| (deleted.start, deleted.end)));
+            copy.rows.extend(all.rows.range(keys).map(|(key, value)| (key.clone(), value.clone())));
+        }
+        copy
     }
 
     /// Keeps the bodies of the changes that were just detached until the next write, if far more jobs have ended than
@@ -302,15 +386,14 @@ impl Changes {
     /// Number of live and ended jobs and tasks, and of rows.
     pub fn count(&self) -> usize {
         let ended: usize = self.rows.archived().map(Vec::len).iter().sum();
-        self.jobs.records.len() + self.tasks.records.len() + ended + self.rows.keyed.len()
+        self.jobs.records.len() + self.tasks.records.len() + ended + self.rows.keyed.count()
     }
 
     /// About how large the records are with their keys.
     pub fn bytes(&self) -> usize {
         let ended = self.rows.archived().into_iter().flatten().map(|(.., record)| record);
         let large: usize = ended.chain(self.bodies.iter().map(|(_, body)| body)).map(Bytes::len).sum();
-        let keyed: usize = self.rows.keyed.iter().map(Row::bytes).sum();
-        large + keyed + self.jobs.bytes.len() + self.tasks.bytes.len() + 64 * self.count()
+        large + self.rows.keyed.bytes() + self.jobs.bytes.len() + self.tasks.bytes.len() + 64 * self.count()
     }
 
     /// Calls `put` for each record that differs between store and machine, once.
@@ -332,7 +415,7 @@ impl Changes {
         rows.submissions_below.iter().for_each(|id| put(Record::SubmissionsBelow(id)));
         rows.submissions_from.iter().for_each(|id| put(Record::SubmissionsFrom(id)));
         rows.submissions.iter().for_each(|(id, record)| put(Record::Submission(id, record)));
-        rows.keyed.iter().for_each(|row| put(Record::Row(row)));
+        rows.keyed.iter().for_each(|row| put(Record::Row(&row)));
     }
 }
 
@@ -368,6 +451,67 @@ fn unique(mut numbers: Vec<u64>) -> impl Iterator<Item = u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::hash::mix;
+
+    type Stored = BTreeMap<Vec<u8>, Bytes>;
+
+    fn write(stored: &mut Stored, row: &Row) {
+        match row {
+            Row::Put(key, value) => drop(stored.insert(key.clone(), value.clone())),
+            Row::Delete(key) => drop(stored.remove(key)),
+            Row::DeleteRange(keys) => stored.retain(|key, _| !keys.contains(key)),
+        }
+    }
+
+    #[test]
+    fn rows_are_read_and_written_as_if_each_change_was_stored_at_once() {
+        let machine = Machine::new(moso_proto::ShardId(1));
+        for seed in 0..200_u64 {
+            let mut stored: Stored = (0..16_u8).step_by(2).map(|key| (vec![key], Bytes::from_static(b"old"))).collect();
+            let (mut expected, mut effects) = (stored.clone(), Effects::default());
+            let mut unwritten = Unwritten::new(&machine);
+            for step in 0..12_u8 {
+                let [kind, key, length, ..] = mix(seed * 100 + u64::from(step)).to_le_bytes();
+                let keys = vec![key % 16]..vec![key % 16 + length % 5];
+                let row = match kind % 4 {
+                    0 => Row::DeleteRange(keys),
+                    1 => Row::Delete(keys.start),
+                    _ => Row::Put(keys.start, Bytes::from(vec![step])),
+                };
+                write(&mut expected, &row);
+                effects.rows.push(row);
+                unwritten.take(&mut effects);
+            }
+            for first in 0..16_u8 {
+                let keys = vec![first]..vec![first + 6];
+                let changes = unwritten.rows([keys.clone()]);
+                let row = changes.get(&keys.start).unwrap_or_else(|| stored.get(&keys.start).cloned());
+                assert_eq!(row.as_ref(), expected.get(&keys.start), "seed {seed}");
+                let read = stored.range(keys.clone()).take(changes.deleted_max(&keys).saturating_add(2));
+                let merged = changes.applied_to(&keys, read.map(|(key, value)| (key.clone(), value.clone())).collect());
+                assert!(merged.iter().take(2).eq(expected.range(keys).take(2)), "seed {seed}");
+            }
+            unwritten.detach(&machine).records(|record| {
+                if let Record::Row(row) = record {
+                    write(&mut stored, row);
+                }
+            });
+            assert_eq!(stored, expected, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_stored_body_is_dropped_until_its_job_runs_again() {
+        let mut unwritten = Unwritten::new(&Machine::new(moso_proto::ShardId(1)));
+        unwritten.stored_below = 10;
+        let mut effects = Effects::default();
+        effects.bodies_dropped.push(9);
+        unwritten.take(&mut effects);
+        assert!(unwritten.drops_body(9) && !unwritten.drops_body(8));
+        effects.bodies.push((9, Bytes::from_static(b"body")));
+        unwritten.take(&mut effects);
+        assert!(!unwritten.drops_body(9));
+    }
 
     #[test]
     fn written_bodies_are_held_only_while_most_jobs_end() {

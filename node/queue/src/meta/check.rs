@@ -5,6 +5,7 @@ use super::replay::Level;
 use super::{MetaError, Object, RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, TIMEOUTS_NAME, limits};
 use moso_proto::backup::LastBackup;
 use moso_proto::exclusion::{self, Exclusion};
+use moso_proto::homes::{self, Homes};
 use moso_proto::object::outages::{Downtime, Outages};
 use moso_proto::object::share_rules::{self, ShareRules};
 use moso_proto::object::user::fields_of;
@@ -44,6 +45,9 @@ pub(super) fn canonical(object_kind: &str, name: &str, json: &str, level: Level)
             require(name == LastBackup::NAME, || format!("the only such object is named {}", LastBackup::NAME))
         }),
         kind::NODE => typed(object_kind, json, check_node),
+        kind::HOMES => typed(object_kind, json, |_: &Homes| {
+            require(name == homes::NAME, || format!("the table of homes is named {:?}", homes::NAME))
+        }),
         kind::SHARDS => typed(object_kind, json, check_shards),
         _ if object_kind == kind::PANDA_QUEUE || kind::PANDA.contains(&object_kind) => {
             typed(object_kind, json, |_: &serde_json::Map<String, serde_json::Value>| Ok(()))

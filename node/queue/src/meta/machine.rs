@@ -10,6 +10,7 @@ use moso_proto::{Code, setting};
 
 mod audited;
 mod growth;
+mod homes;
 mod restore;
 
 /// Author of the objects with which a cluster is created.
@@ -141,6 +142,9 @@ impl MetaMachine {
             self.check_table(&check::parse(kind::SHARDS, &json)?)?;
         }
         self.check_version(&key, expected)?;
+        if key.0 == kind::HOMES {
+            self.check_homes(&check::parse(kind::HOMES, &json)?)?;
+        }
         self.check_level(&key, &json)?;
         if key.0 == kind::NODE && check::node_number(&key.1).is_some_and(|id| self.counters().gone_nodes.contains(&id))
         {
@@ -337,6 +341,7 @@ impl MetaMachine {
     fn check_unused(&self, key: &Key, id: u32) -> Result<(), Refusal> {
         let used = match (key.0.as_str(), key.1.as_str()) {
             (kind::SHARDS, _) => Some("the shard table cannot be deleted".to_owned()),
+            (kind::HOMES, _) => Some("the table of homes cannot be deleted".to_owned()),
             (kind::SHARE, SHARE_UNDEFINED) => Some(format!("jobs without a share are in {SHARE_UNDEFINED:?}")),
             (kind::NODE, _) => {
                 let table = self.table();

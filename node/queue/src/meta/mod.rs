@@ -11,6 +11,7 @@ pub mod command;
 pub mod example;
 pub mod growth;
 mod growth_record;
+pub mod homes;
 pub mod limits;
 pub mod lost_body;
 pub mod machine;

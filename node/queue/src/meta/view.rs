@@ -12,6 +12,7 @@ use super::replay::{Level, MOVED_KINDS};
 use super::{MetaError, MetaMachine, Object, RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, Site, TIMEOUTS_NAME, check};
 use crate::records::class::Numbers;
 use moso_proto::exclusion::{self, Exclusion, State};
+use moso_proto::homes::Homes;
 use moso_proto::object::outages::Outages;
 use moso_proto::object::share_rules::ShareRules;
 use moso_proto::object::{Node, Queue, QueueState, Rules, Setting, ShardTable, Share, Timeouts, User, kind};
@@ -105,6 +106,7 @@ pub struct MetaView {
     exclusions: Arc<BTreeMap<String, Exclusion>>,
     outages: Arc<BTreeMap<String, Outages>>,
     last_backup_ms: Option<u64>,
+    homes: Arc<Homes>,
     removed_nodes: Vec<u32>,
     shares: Arc<Named<ShareEntry>>,
     users: Arc<Named<UserEntry>>,
@@ -298,6 +300,7 @@ impl MetaView {
                 self.shards = Arc::new(object.map(read).transpose()?.unwrap_or_default());
                 self.shards_version = object.map(|object| object.version);
             }
+            kind::HOMES => self.homes = Arc::new(object.map(read).transpose()?.unwrap_or_default()),
             growth_record::KIND => self.growth = Arc::new(object.map(read).transpose()?.unwrap_or_default()),
             kind::PANDA_DEBUG => {
                 let command: Option<Value> = object.map(read).transpose()?;
@@ -510,6 +513,11 @@ impl MetaView {
     /// Empty before the cluster is created.
     pub fn shards(&self) -> &ShardTable {
         &self.shards
+    }
+
+    /// The shards that take new tasks.
+    pub fn homes(&self) -> &Homes {
+        &self.homes
     }
 
     /// How many of these shards the cluster began with, and how many may have tasks.

@@ -8,6 +8,7 @@ use super::retention::RetentionCommand;
 use crate::base::error::Refusal;
 use crate::records::blob::BlobChange;
 use crate::records::ended::EndedTask;
+use crate::records::home::{HomeCommand, HomeReply, HomeSubmit};
 use crate::records::job::{EndedJob, Progress, Report};
 use crate::records::plan::{Step, Then};
 use crate::records::ranges::Ranges;
@@ -18,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub use super::layout::submit::set_backoff;
 pub use super::submit::{Submit, SubmitJob};
-pub use encoding::{encode_submit, has_results, is_action, is_chunk, is_submission, set_content, unless_waiting};
+pub use encoding::{at_home, content_of, encode_submit, has_results, is_action, is_chunk, is_submission, set_content};
 pub use entry::{EntryBuilder, read_entry};
 pub use workflow::{
     Amend, EndedAs, Input, MergeOptions, ParentOptions, Revision, StepChange, SubmitWorkflow, Update, WorkflowOptions,
@@ -226,8 +227,10 @@ pub enum Command {
         tasks: Vec<RetryCommand>,
     },
     Retention(Box<RetentionCommand>),
-    /// Like `Submit`, but takes the unique key from a task that has started.
+    /// Like `Submit`, but takes the unique key from a task that has started. Only logs of 0.5 have it.
     SubmitUnlessWaiting(Box<Submit>),
+    SubmitAtHome(Box<HomeSubmit>),
+    Home(Box<HomeCommand>),
 }
 
 /// The verdict on a result.
@@ -282,4 +285,5 @@ pub enum Reply {
         task: u64,
         jobs: u32,
     },
+    Home(HomeReply),
 }

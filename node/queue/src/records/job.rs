@@ -2,9 +2,12 @@
 
 mod attempt;
 mod rest;
+mod short;
+mod value;
 
 pub use attempt::{Attempt, Progress};
 pub use rest::EndedRest;
+pub use value::Value;
 
 use crate::base::codec::{Get, Put};
 use crate::base::error::Error;
@@ -374,6 +377,8 @@ pub struct Report {
     pub started_ms: u64,
     /// Further details as a JSON object, such as a pilot's metadata, output files and measurements. May be empty.
     pub details: Bytes,
+    /// Read it with [`Report::printed_and_returned`].
+    pub value: Option<Value>,
 }
 
 /// A bit in the number of errors that says that details follow the output. Without details, the encoding is the same as
@@ -381,11 +386,14 @@ pub struct Report {
 const DETAILS: u8 = 0x80;
 /// Likewise for [`Report::disk_peak_kib`], which follows the number.
 const DISK: u8 = 0x20;
+/// Likewise for [`Report::value`], which comes last.
+const VALUE: u8 = 0x40;
 const _: () = assert!(crate::base::limits::ERRORS_MAX < DISK as usize);
 
 impl fmt::Debug for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { exit_code, errors, output, cpu_ms, memory_peak_kib, disk_peak_kib, started_ms, details } = self;
+        let Report { exit_code, errors, output, cpu_ms, memory_peak_kib, disk_peak_kib, started_ms, details, value } =
+            self;
         let mut out = f.debug_struct("Report");
         out.field("exit_code", exit_code).field("errors", errors).field("output", output).field("cpu_ms", cpu_ms);
         out.field("memory_peak_kib", memory_peak_kib).field("started_ms", started_ms);
@@ -394,6 +402,9 @@ impl fmt::Debug for Report {
         }
         if !details.is_empty() {
             out.field("details", details);
+        }
+        if let Some(value) = value {
+            out.field("value", value);
         }
         out.finish()
     }
@@ -407,7 +418,8 @@ impl Report {
         );
         let errors = self.errors.len().min(usize::from(DISK - 1));
         let disk = if self.disk_peak_kib > 0 { DISK } else { 0 };
-        out.put_u8(errors as u8 | disk | if self.details.is_empty() { 0 } else { DETAILS });
+        let value = if self.value.is_some() { VALUE } else { 0 };
+        out.put_u8(errors as u8 | disk | value | if self.details.is_empty() { 0 } else { DETAILS });
         if self.disk_peak_kib > 0 {
             out.put_u64(self.disk_peak_kib);
         }
@@ -420,13 +432,14 @@ impl Report {
         if !self.details.is_empty() {
             out.put_bytes(&self.details);
         }
+        self.value.iter().for_each(|value| value.encode(out));
     }
 
     pub fn decode(get: &mut Get) -> Result<Self, Error> {
         let (exit_code, cpu_ms, memory_peak_kib, started_ms) = (get.i32()?, get.u64()?, get.u64()?, get.u64()?);
         let head = get.u8()?;
         let disk_peak_kib = if head & DISK != 0 { get.u64()? } else { 0 };
-        if head & DISK != 0 && disk_peak_kib == 0 || head & !(DETAILS | DISK) >= DISK {
+        if head & DISK != 0 && disk_peak_kib == 0 {
             return Err(get.damaged());
         }
         let mut errors = Vec::new();
@@ -438,7 +451,8 @@ impl Report {
         if head & DETAILS != 0 && details.is_empty() {
             return Err(get.damaged());
         }
-        Ok(Report { exit_code, cpu_ms, memory_peak_kib, disk_peak_kib, started_ms, errors, output, details })
+        let value = (head & VALUE != 0).then(|| Value::decode(get)).transpose()?;
+        Ok(Report { exit_code, cpu_ms, memory_peak_kib, disk_peak_kib, started_ms, errors, output, details, value })
     }
 }
 

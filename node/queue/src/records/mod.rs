@@ -8,6 +8,7 @@ pub mod dropped;
 pub mod effect;
 pub mod ended;
 pub mod failure;
+pub mod home;
 pub mod job;
 mod layout;
 pub mod near;

@@ -1,5 +1,7 @@
 //! What ties a task to its submitter's application: a unique key and a trace context. Most tasks have neither.
 
+use crate::base::error::Refusal;
+use moso_proto::Code;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -15,7 +17,7 @@ pub struct Origin {
 pub struct UniqueKey {
     pub key: Box<str>,
     pub owner: Arc<str>,
-    /// The name in the submission. It stays when the task is moved, because it has determined the shard.
+    /// The name in the submission. It stays when the task is moved, because it determines the key's home.
     pub queue: Box<str>,
     pub body_type: Box<str>,
 }
@@ -25,6 +27,21 @@ pub struct UniqueKey {
 pub struct Trace {
     pub parent: Box<str>,
     pub state: Box<str>,
+}
+
+impl UniqueKey {
+    /// See [`moso_proto::homes`].
+    pub fn point(&self) -> u64 {
+        moso_proto::homes::point_of_key(&self.queue, &self.key)
+    }
+}
+
+/// Refuses to reopen a task, because another one has its key.
+pub fn key_is_taken(task: u64, other: u64) -> Refusal {
+    let text = format!(
+        "task {task} cannot run again while task {other} has the same unique key: wait for that task to end, or kill it"
+    );
+    Refusal::new(Code::Conflict, text)
 }
 
 impl Origin {

@@ -15,6 +15,8 @@
 //!                 0b | owner 0 | name 0         schedule
 //!                 0c | seq                      remade outputs of which downstream tasks must be told
 //!                 0d                            how far the history is written, and jobs are deleted
+//!                 0e                            the positions of which the shard is the home
+//!                 0f | point | shard u16        claim of another shard to unique keys
 //! workflows       10 | seq                      ended job
 //!                 11 | step | n u32             end time and number of the n-th job of a step that finished
 //!                 12 | seq                      ended workflow
@@ -57,14 +59,6 @@ impl Row {
     pub(crate) fn index(key: Vec<u8>, add: bool) -> Row {
         if add { Row::Put(key, Bytes::new()) } else { Row::Delete(key) }
     }
-
-    /// Approximate size.
-    pub fn bytes(&self) -> usize {
-        match self {
-            Row::Put(key, value) => key.len() + value.len(),
-            Row::Delete(key) | Row::DeleteRange(Range { start: key, .. }) => 2 * key.len(),
-        }
-    }
 }
 
 pub(crate) const WORKFLOW: u8 = 1;
@@ -80,10 +74,12 @@ pub(crate) const REOPENED: u8 = 10;
 pub(crate) const SCHEDULE: u8 = 11;
 pub(crate) const REMADE: u8 = 12;
 pub(crate) const RETENTION: u8 = 13;
+pub(crate) const HOME: u8 = 14;
+pub(crate) const CLAIM: u8 = 15;
 
 /// The rows that [`Machine::load_row`](crate::Machine::load_row) needs.
 pub fn loaded() -> Range<Vec<u8>> {
-    vec![WORKFLOW]..vec![RETENTION + 1]
+    vec![WORKFLOW]..vec![CLAIM + 1]
 }
 
 pub(crate) fn numbered(kind: u8, number: u64) -> Vec<u8> {

@@ -109,7 +109,7 @@ proptest! {
     #![proptest_config(crate::cases(1_000))]
 
     #[test]
-    fn arbitrary_bytes_do_no_harm(bytes in vec(any::<u8>(), 0..200), kind in 0..20u8) {
+    fn arbitrary_bytes_do_no_harm(bytes in vec(any::<u8>(), 0..200), kind in 0..40u8) {
         read_as_all(&bytes.clone().into());
         // As a command of some kind, a record and an entry of the current format.
         let mut bytes = bytes;

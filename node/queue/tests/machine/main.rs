@@ -13,6 +13,7 @@ mod print;
 mod print_rows;
 mod random;
 mod random_feeds;
+mod random_homes;
 mod random_slices;
 mod random_workflows;
 mod replay;

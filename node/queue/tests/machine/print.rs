@@ -54,6 +54,7 @@ pub fn reply(reply: &Reply) -> String {
             out + "\n"
         }
         Reply::Duplicate { task, jobs } => format!("-> duplicate of task {task}, {jobs} jobs\n"),
+        Reply::Home(reply) => format!("-> {reply:?}\n"),
         Reply::Done => "-> done\n".into(),
         Reply::Refused(refusal) => format!("-> refused:{} {}\n", refusal.code, refusal.message),
     }

@@ -3,6 +3,7 @@
 
 use crate::control::bulk;
 use crate::language::submission;
+use crate::random_homes;
 use crate::random_workflows::{self, On};
 use crate::store::{SHARD, Store};
 use bytes::Bytes;
@@ -15,7 +16,8 @@ use moso_queue::records::command::{
     Action, Command, EntryBuilder, Extend, JobResult, Outcome, RetryCommand, Submit, SubmitJob, Target, Update,
 };
 use moso_queue::records::ended::EndedTask;
-use moso_queue::records::job::{EndedJob, Job, Report};
+use moso_queue::records::home::HomeCommand;
+use moso_queue::records::job::{EndedJob, Job, Report, Value};
 use moso_queue::records::origin::{Origin, Trace, UniqueKey};
 use moso_queue::records::plan::{Step, Then};
 use moso_queue::records::task::RetryPolicy;
@@ -24,6 +26,7 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Job numbers in commands. Low, because the first tasks get these. [`Op::command`] skips those that arrays reserve.
 pub const SEQS: std::ops::Range<u64> = 0..48;
@@ -96,6 +99,10 @@ impl Op {
             Op::Plain(Command::Lease { jobs, .. } | Command::Wake { jobs }) => jobs.iter_mut().collect(),
             Op::Plain(Command::Results { results, .. }) => results.iter_mut().map(|result| &mut result.seq).collect(),
             Op::Plain(Command::Plan { task, .. }) => vec![task],
+            Op::Plain(Command::Home(command)) => match &mut **command {
+                HomeCommand::DropKey { task } => vec![task],
+                _ => Vec::new(),
+            },
             Op::Plain(Command::Act { targets, .. }) => {
                 let numbers = targets.iter_mut().flat_map(|target| match target {
                     Target::Job(seq) | Target::Rest(seq) | Target::Whole(seq) => vec![seq],
@@ -285,12 +292,15 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+pub fn unique_key() -> impl Strategy<Value = Arc<UniqueKey>> {
+    "[ab]".prop_map(|key| Arc::new(UniqueKey { key: key.into(), ..UniqueKey::default() }))
+}
+
 /// A plain task, which often has one of two unique keys.
-fn plain_submit() -> impl Strategy<Value = Submit> {
-    (submit(), option::weighted(0.4, "[ab]")).prop_map(|(mut submit, key)| {
-        if let Some(key) = key {
-            submit.origin.get_or_insert_default().unique_key =
-                Some(UniqueKey { key: key.into(), ..UniqueKey::default() }.into());
+pub fn plain_submit() -> impl Strategy<Value = Submit> {
+    (submit(), option::weighted(0.4, unique_key())).prop_map(|(mut submit, key)| {
+        if key.is_some() {
+            submit.origin.get_or_insert_default().unique_key = key;
         }
         submit
     })
@@ -311,15 +321,21 @@ pub fn outcome() -> impl Strategy<Value = Outcome> {
     ])
 }
 
+fn value() -> impl Strategy<Value = Value> {
+    let bytes = vec(any::<u8>(), 0..5).prop_map(|bytes| Value::Bytes(bytes.into()));
+    prop_oneof![Just(Value::Absent), bytes, text().prop_map(Value::File)]
+}
+
 fn report() -> impl Strategy<Value = Option<Box<Report>>> {
     let report = (any::<i32>(), vec((text(), any::<i32>(), text()), 0..2), vec(any::<u8>(), 0..5), any::<u64>());
-    option::of(report.prop_map(|(exit_code, errors, output, cpu_ms)| {
+    option::of((report, option::of(value())).prop_map(|((exit_code, errors, output, cpu_ms), value)| {
         Box::new(Report {
             exit_code,
             errors,
             output: output.into(),
             cpu_ms,
             disk_peak_kib: cpu_ms % 3,
+            value,
             ..Report::default()
         })
     }))
@@ -397,6 +413,8 @@ pub fn command() -> impl Strategy<Value = Command> {
     prop_oneof![
         4 => plain_submit().prop_map(|submit| Command::Submit(Box::new(submit))),
         1 => plain_submit().prop_map(|submit| Command::SubmitUnlessWaiting(Box::new(submit))),
+        3 => random_homes::submit(),
+        4 => random_homes::command(),
         6 => (SESSIONS, text(), 0..9_000u32, any::<u32>(), seqs()).prop_map(
             |(session, worker, ttl_ms, request, jobs)| {
                 Command::Lease { session, worker, ttl_ms, request, queue: request % 4, jobs }

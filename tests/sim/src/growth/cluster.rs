@@ -5,7 +5,7 @@ use moso_proto::id::{shard_of_submission, within_shard};
 use moso_proto::object::{self, ShardTable, kind};
 use moso_proto::{ShardId, level};
 use moso_queue::machine::MetaRecord;
-use moso_queue::meta::growth::{self, Led, Report};
+use moso_queue::meta::growth::{self, Report};
 use moso_queue::meta::{MetaCommand, MetaMachine, MetaReply, MetaView};
 use moso_queue::records::command::EntryBuilder;
 use moso_queue::records::command::{Command, Reply, Submit, SubmitJob};
@@ -186,10 +186,9 @@ impl Cluster {
         })
     }
 
-    pub fn open(&self, node: u32, day: u16) -> Vec<u16> {
-        let view = self.view(node);
-        let led = |shard| Led { shard, node: view.replicas(ShardId(shard))[0], reactor: (0, 1), live: 0 };
-        growth::open(view, &(1..=view.growth().usable).map(led).collect::<Vec<_>>(), day)
+    /// The shards that a node could name as homes.
+    pub fn usable(&self, node: u32) -> Vec<u16> {
+        (1..=self.view(node).growth().usable).collect()
     }
 
     /// The task, and whether the submission was a repeat. `None`: the id names no usable shard.

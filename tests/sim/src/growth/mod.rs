@@ -20,8 +20,8 @@ const NODES_MAX: usize = 9;
 struct Run {
     rng: SmallRng,
     cluster: Cluster,
-    /// The open shards, as a client has last heard of them.
-    open: Vec<u16>,
+    /// The homes, as a client has last heard of them.
+    homes: Vec<u16>,
     /// The task of each acknowledged submission.
     tasks: BTreeMap<[u8; 16], u64>,
     /// All task ids that any cluster has given out.
@@ -42,7 +42,7 @@ pub fn run(seed: u64) -> Coverage {
     let mut rng = SmallRng::seed_from_u64(seed);
     let cluster = Cluster::new(rng.random_range(1..=6));
     let (tasks, used, names, cover) = Default::default();
-    let mut run = Run { rng, cluster, open: Vec::new(), tasks, used, names, making: None, backups: Vec::new(), cover };
+    let mut run = Run { rng, cluster, homes: Vec::new(), tasks, used, names, making: None, backups: Vec::new(), cover };
     for step in 0..STEPS {
         run.step();
         let last = run.tasks.values().map(|task| (task >> 40) as u16).max().unwrap_or(0);
@@ -65,7 +65,7 @@ impl Run {
             550..650 => cluster.elect(node),
             650..750 => cluster.decide(node),
             750..830 => cluster.commit(rng).into_iter().for_each(|what| self.cover.count(what)),
-            830..860 => self.open = cluster.open(node, rng.random()),
+            830..860 => self.homes = cluster.usable(node),
             860..920 => self.submit(node),
             920..950 => self.repeat(node),
             950..960 => self.name(node),
@@ -77,8 +77,8 @@ impl Run {
     fn submit(&mut self, node: u32) {
         let mut id: [u8; 16] = self.rng.random();
         id[..6].copy_from_slice(&self.cluster.now_ms.to_be_bytes()[2..]);
-        // A client need not know which shards are open.
-        if let Some(&shard) = self.open.choose(&mut self.rng).filter(|_| self.rng.random_bool(0.7)) {
+        // The ID of a task with steps need not name a shard.
+        if let Some(&shard) = self.homes.choose(&mut self.rng).filter(|_| self.rng.random_bool(0.7)) {
             id = name_shard(id, ShardId(shard));
         }
         let Some((task, repeated)) = self.cluster.submit(node, id) else {

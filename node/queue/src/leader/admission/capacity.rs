@@ -51,18 +51,9 @@ pub fn with_key_advice(mut full: Fault, key: &str) -> Fault {
     full
 }
 
-/// Chooses another shard for a submission that has never been sent, if `first` cannot take it and another can.
-/// `live` returns a shard's number of live jobs, or `None` if the shard is unavailable.
-pub fn alternative(
-    first: ShardId,
-    meta: &MetaView,
-    live: impl Fn(ShardId) -> Option<u64>,
-    random: usize,
-) -> Option<ShardId> {
+/// Chooses the next shard that can take new tasks, if `first` cannot. `live` returns a shard's number of live jobs, or `None`
+/// if the shard is unavailable.
+pub fn alternative(first: ShardId, meta: &MetaView, live: impl Fn(ShardId) -> Option<u64>) -> Option<ShardId> {
     let accepts = |shard: &ShardId| live(*shard).is_some_and(|live| check(*shard, live, meta).is_ok());
-    if accepts(&first) {
-        return None;
-    }
-    let others: Vec<ShardId> = (1..=meta.growth().usable).map(ShardId).filter(accepts).collect();
-    Some(others[random.checked_rem(others.len())?])
+    (first.0..=meta.growth().usable).chain(1..first.0).map(ShardId).find(accepts).filter(|shard| *shard != first)
 }

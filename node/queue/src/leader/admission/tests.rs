@@ -250,9 +250,9 @@ fn a_watch_job_acts_for_the_owner_but_changes_only_the_list() {
 fn full_and_unavailable_shards_are_avoided() {
     let meta = cluster();
     let live = |shard: ShardId| [Some(1_000), None, Some(999), Some(0)][usize::from(shard.0) - 1];
-    let instead = |first, random| capacity::alternative(ShardId(first), &meta, live, random).map(|shard| shard.0);
-    assert_eq!([instead(1, 0), instead(1, 1), instead(2, 2), instead(3, 1)], [Some(3), Some(4), Some(3), None]);
-    assert_eq!(capacity::alternative(ShardId(1), &meta, |_| None, 0), None);
+    let instead = |first| capacity::alternative(ShardId(first), &meta, live).map(|shard| shard.0);
+    assert_eq!([1, 2, 3, 4].map(instead), [Some(3), Some(3), None, None]);
+    assert_eq!(capacity::alternative(ShardId(1), &meta, |_| None), None);
 }
 
 #[test]

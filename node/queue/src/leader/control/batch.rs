@@ -10,9 +10,11 @@ use crate::meta::MetaView;
 use crate::records::command::{ResultStatus, RetryCommand};
 use crate::records::ended::EndedTask;
 use crate::records::job::EndedJob;
+use crate::records::origin::UniqueKey;
 use crate::{ArchivedTask, Command, Fault};
 use moso_proto::{Code, ShardId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 use std::sync::Arc;
 
 /// Size at which a command takes no more tasks, so that it delays other commands only briefly.
@@ -33,6 +35,10 @@ pub struct RetryBatch {
     tally: Tally,
     /// What must be counted towards users' limits before the command is proposed.
     pub charges: Charges,
+}
+
+fn key_of(retry: &RetryCommand) -> Option<&Arc<UniqueKey>> {
+    retry.ended.as_ref()?.0.task.unique_key()
 }
 
 impl RetryBatch {
@@ -90,18 +96,41 @@ impl RetryBatch {
         start.check(&self.who, &self.meta, window.now_ms).map_err(|denied| denied.fault)
     }
 
+    /// The round in which the tasks were read, and the unique keys that they need again.
+    pub fn keys(&self) -> (u64, BTreeSet<Arc<UniqueKey>>) {
+        let round = self.tasks.first().map_or(0, |retry| retry.round);
+        (round, self.tasks.iter().filter_map(key_of).cloned().collect())
+    }
+
+    /// Leaves out the tasks whose keys are held in other shards.
+    pub fn skip_taken(&mut self, taken: &BTreeMap<Arc<UniqueKey>, u64>) {
+        for (retry, (mut reply, is_foreign)) in take(&mut self.tasks).into_iter().zip(take(&mut self.replies)) {
+            if key_of(&retry).is_some_and(|key| taken.contains_key(key)) {
+                self.refuse(Skipped::KeyTaken, &mut reply);
+                self.tally.add_retry(self.shard, reply);
+            } else {
+                self.tasks.push(retry);
+                self.replies.push((reply, is_foreign));
+            }
+        }
+    }
+
+    fn refuse(&mut self, reason: Skipped, reply: &mut RetryReply) {
+        let jobs = take(&mut reply.jobs);
+        self.tally.refuse(reason, jobs.len() as u64, self.shard.id(jobs[0]));
+    }
+
     pub fn take_command(&mut self) -> Option<Command> {
-        let tasks = std::mem::take(&mut self.tasks);
+        let tasks = take(&mut self.tasks);
         (!tasks.is_empty()).then_some(Command::RetryAll { not_before_ms: self.call.ended_ms.end, tasks })
     }
 
     /// Takes the reply to the command.
     pub fn finish(mut self, verdicts: &[ResultStatus]) -> Tally {
-        for ((mut reply, is_foreign), verdict) in self.replies.into_iter().zip(verdicts) {
+        for ((mut reply, is_foreign), verdict) in take(&mut self.replies).into_iter().zip(verdicts) {
             if let ResultStatus::Refused(code) = verdict {
                 let reason = if *code == Code::Conflict { Skipped::KeyTaken } else { Skipped::ShardFull };
-                let jobs = std::mem::take(&mut reply.jobs);
-                self.tally.refuse(reason, jobs.len() as u64, self.shard.id(jobs[0]));
+                self.refuse(reason, &mut reply);
             }
             self.tally.foreign += if is_foreign { reply.jobs.len() as u64 } else { 0 };
             self.tally.add_retry(self.shard, reply);

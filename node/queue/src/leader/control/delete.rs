@@ -9,7 +9,6 @@ use crate::records::ended::EndedTask;
 use crate::records::job::EndedJob;
 use crate::records::retention::{DeletedJob, Deletion, RetentionCommand};
 use crate::{ArchivedTask, Command, Fault};
-use bytes::Bytes;
 use moso_proto::{JobState, ShardId, v1};
 use std::collections::BTreeSet;
 
@@ -62,14 +61,14 @@ pub struct DeleteBatch {
     /// See [`Machine::history_before_ms`](crate::Machine::history_before_ms).
     pub history_before_ms: u64,
     pub tally: Tally,
-    /// The task and output of each deleted job that may have returned a stored file.
-    pub outputs: Vec<(u64, Bytes)>,
+    /// The files that deleted jobs have returned, each with its task.
+    pub value_files: Vec<(u64, String)>,
 }
 
 impl DeleteBatch {
     pub fn new(shard: ShardId, who: Principal, call: RetryCall, round: u64) -> Self {
-        let (tasks, needed, tally, outputs) = Default::default();
-        DeleteBatch { shard, who, call, round, tasks, needed, history_before_ms: u64::MAX, tally, outputs }
+        let (tasks, needed, tally, value_files) = Default::default();
+        DeleteBatch { shard, who, call, round, tasks, needed, history_before_ms: u64::MAX, tally, value_files }
     }
 
     /// Whether all windows of a task must be [checked](Self::has_jobs_elsewhere) before the first is added.
@@ -145,7 +144,8 @@ impl DeleteBatch {
         let task = &ended.task;
         let deleted = |EndedJob { job, ended_ms, report, .. }: &EndedJob| {
             let has_finished = job.state == JobState::Finished;
-            self.outputs.extend((has_finished && !report.output.is_empty()).then(|| (task.seq, report.output.clone())));
+            let file = report.printed_and_returned().1.map(|value| value.file);
+            self.value_files.extend(file.filter(|file| has_finished && !file.is_empty()).map(|file| (task.seq, file)));
             DeletedJob {
                 seq: job.seq,
                 ended_ms: *ended_ms,

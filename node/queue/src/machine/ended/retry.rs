@@ -9,6 +9,7 @@ use crate::records::command::{ActRefusal, Amend, Reply, RetryCommand};
 use crate::records::effect::Effects;
 use crate::records::ended::EndedTask;
 use crate::records::job::{EndedJob, Job, Reason};
+use crate::records::origin::key_is_taken;
 use crate::records::plan::Stage;
 use crate::records::remake::CHANGES_MAX;
 use crate::records::rows::{self, Row};
@@ -168,11 +169,7 @@ impl Machine {
         let Some(EndedTask { task, .. }) = ended else { return Ok(()) };
         let holder = task.unique_key().and_then(|key| self.tasks.with_key(key));
         let Some(other) = holder.filter(|holder| holder.seq != task.seq) else { return Ok(()) };
-        let (id, other) = (self.shard.id(task.seq), self.shard.id(other.seq));
-        let text = format!(
-            "task {id} cannot run again while task {other} has the same unique key: wait for that task to end, or kill it"
-        );
-        Err(Refusal::new(Code::Conflict, text))
+        Err(key_is_taken(self.shard.id(task.seq), self.shard.id(other.seq)))
     }
 
     /// Makes an ended task live again. `false`: no such task can have ended here.

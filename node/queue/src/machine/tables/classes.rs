@@ -149,6 +149,10 @@ impl ClassTable {
     }
 
     /// In the order of their numbers.
+    pub fn count(&self) -> usize {
+        self.by_key.len()
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (ClassId, &Class)> {
         self.classes.iter().enumerate().filter_map(|(i, c)| Some((ClassId(i as u32), c.as_ref()?)))
     }

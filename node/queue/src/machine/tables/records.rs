@@ -49,6 +49,14 @@ impl<T: Stored> Records<T> {
         Some(record)
     }
 
+    /// Removes records with one change of rows.
+    pub fn remove_range(&mut self, keys: std::ops::Range<T::Key>, effects: &mut Effects) {
+        let rows = T::row(&keys.start)..T::row(&keys.end);
+        if keys.start < keys.end && self.records.extract_if(keys, |_, _| true).count() > 0 {
+            effects.rows.push(Row::DeleteRange(rows));
+        }
+    }
+
     pub fn load(&mut self, row: &[u8], value: &[u8], _: Loading) -> Result<T::Key, Error> {
         let record: T = decode_value(value, T::WHAT)?;
         let key = record.key();

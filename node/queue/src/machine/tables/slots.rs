@@ -13,7 +13,7 @@ const NONE: u32 = u32::MAX;
 /// Maximum number of jobs of which a shard knows what holds them up. An outage may concern all that run.
 const WAITS_MAX: usize = 10_000;
 /// Maximum number of jobs whose [`WorkDone`] a shard keeps, which limits that memory to about 30 MB.
-const WORK_DONE_MAX: usize = 100_000;
+const WORK_DONE_MAX: usize = 300_000;
 
 /// Live jobs of a shard.
 #[derive(Default)]

@@ -39,6 +39,10 @@ impl Submissions {
         self.known.iter().map(|(id, known)| (id.to_be_bytes(), known))
     }
 
+    pub fn first(&self) -> Option<[u8; 16]> {
+        self.known.first_key_value().map(|(id, _)| id.to_be_bytes())
+    }
+
     pub fn has_from(&self, id: [u8; 16]) -> bool {
         self.known.range(u128::from_be_bytes(id)..).next().is_some()
     }

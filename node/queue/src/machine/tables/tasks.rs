@@ -1,20 +1,20 @@
 //! The table of live tasks.
 
 use super::{Marks, Tallies};
-use crate::base::hash::fingerprint;
 use crate::machine::tables::Loading;
 use crate::records::effect::Effects;
 use crate::records::origin::UniqueKey;
 use crate::records::task::Task;
 use moso_proto::JobState;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, LazyLock};
 
-/// The hash comes first, so that a search need not follow the pointers of the keys that it passes.
+/// The point comes first, so that the keys of a range are together, and a search need not follow the pointers that it passes.
 type HashedKey = (u64, Arc<UniqueKey>);
 
 fn hashed(key: &Arc<UniqueKey>) -> HashedKey {
-    (fingerprint(0, key.key.as_bytes()), key.clone())
+    (key.point(), key.clone())
 }
 
 #[derive(Default)]
@@ -87,6 +87,13 @@ impl Tasks {
     /// The live task that has this key.
     pub fn with_key(&self, key: &Arc<UniqueKey>) -> Option<&Task> {
         self.tasks.get(self.by_key.get(&hashed(key))?).map(|task| &**task)
+    }
+
+    /// The keys with these points in order, each with its point and its task.
+    pub fn keys_in(&self, points: RangeInclusive<u64>) -> impl Iterator<Item = (u64, &Arc<UniqueKey>, u64)> {
+        static LOWEST: LazyLock<Arc<UniqueKey>> = LazyLock::new(Arc::default);
+        let from = self.by_key.range((*points.start(), LOWEST.clone())..);
+        from.map(|((point, key), seq)| (*point, key, *seq)).take_while(move |(point, ..)| point <= points.end())
     }
 
     pub fn free_key(&mut self, seq: u64) {

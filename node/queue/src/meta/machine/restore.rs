@@ -51,6 +51,7 @@ impl MetaMachine {
         }
         record((kind::SHARDS.to_owned(), SHARDS_NAME.to_owned()), check::to_json(&table), 0);
         self.record_growth(time_ms, &growth);
+        self.reset_homes(time_ms);
         Ok(())
     }
 }

@@ -14,6 +14,7 @@ use crate::base::codec::{Get, Put, decode_value, encode_value, get_list, put_lis
 use crate::base::error::Error;
 use crate::base::tagged;
 use crate::records::blob::BlobChange;
+use crate::records::home::{HomeSubmit, Route};
 use crate::records::layout;
 use crate::records::layout::submit::{SUBMIT, SUBMIT_ORIGIN, SUBMIT_PLAN};
 use crate::records::plan::Step;
@@ -49,6 +50,9 @@ const RETRY_ALL: u8 = 32;
 const RETENTION: u8 = 33;
 /// A whole submission follows.
 const UNLESS_WAITING: u8 = 34;
+/// A route and a whole submission follow.
+const AT_HOME: u8 = 35;
+const HOME: u8 = 36;
 
 impl Command {
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -139,6 +143,11 @@ impl Command {
                 out.put_u8(UNLESS_WAITING);
                 encode_submit(submit, out);
             }
+            Command::SubmitAtHome(routed) => {
+                put_route(out, &routed.route);
+                encode_submit(&routed.submit, out);
+            }
+            Command::Home(command) => put_value(out, HOME, command),
             Command::Progress(all) => put_value(out, PROGRESS, all),
             Command::Schedule(command) => put_value(out, SCHEDULE, command),
             Command::Update(update) => put_value(out, UPDATE, update),
@@ -190,6 +199,11 @@ impl Command {
             },
             RETENTION => Command::Retention(decode_value(&get.bytes()?, "command")?),
             UNLESS_WAITING => Command::SubmitUnlessWaiting(Box::new(get_submit(get.u8()?, &mut get)?)),
+            AT_HOME => {
+                let route = get_route(&mut get)?;
+                Command::SubmitAtHome(Box::new(HomeSubmit { route, submit: get_submit(get.u8()?, &mut get)? }))
+            }
+            HOME => Command::Home(decode_value(&get.bytes()?, "command")?),
             PROGRESS => Command::Progress(decode_value(&get.bytes()?, "command")?),
             SCHEDULE => Command::Schedule(decode_value(&get.bytes()?, "command")?),
             UPDATE => Command::Update(decode_value(&get.bytes()?, "command")?),
@@ -213,7 +227,9 @@ impl Command {
 /// Whether the command adds work or data, so that it is the first to be turned away.
 pub fn is_submission(encoded: &[u8]) -> bool {
     match encoded {
-        [SUBMIT | SUBMIT_PLAN | SUBMIT_ORIGIN | EXTEND | SUBMIT_WORKFLOW | CHUNK | UNLESS_WAITING, ..] => true,
+        [SUBMIT | SUBMIT_PLAN | SUBMIT_ORIGIN | EXTEND | SUBMIT_WORKFLOW | CHUNK | UNLESS_WAITING | AT_HOME, ..] => {
+            true
+        }
         // The value follows its length and format. It starts with the owner, the name and the variant of the change, of
         // which `Put` is the first. Decoding the rest would copy the template.
         [SCHEDULE, _, _, _, _, _, value @ ..] => {
@@ -283,9 +299,37 @@ pub fn set_content(encoded: &mut [u8], content: u64) {
     encoded[17..25].copy_from_slice(&content.to_le_bytes());
 }
 
-/// Turns an encoded submission into [`Command::SubmitUnlessWaiting`].
-pub fn unless_waiting(encoded: &mut Vec<u8>) {
-    encoded.insert(0, UNLESS_WAITING);
+/// Reads the fingerprint of an encoded submission.
+pub fn content_of(encoded: &[u8]) -> u64 {
+    u64::from_le_bytes(*encoded[17..].first_chunk().expect("every submission has one"))
+}
+
+/// Turns an encoded submission into [`Command::SubmitAtHome`].
+pub fn at_home(route: &Route, submit: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(submit.len() + 32);
+    put_route(&mut out, route);
+    out.extend_from_slice(submit);
+    out
+}
+
+fn put_route(out: &mut Vec<u8>, route: &Route) {
+    out.put_u8(AT_HOME);
+    out.put_u64(route.point);
+    out.put_u8(route.unless_waiting.into());
+    out.put_u32(route.asked.len() as u32);
+    for (&shard, &round) in &route.asked {
+        out.put_u32(shard.into());
+        out.put_u64(round);
+    }
+}
+
+fn get_route(get: &mut Get) -> Result<Route, Error> {
+    let (point, unless_waiting) = (get.u64()?, get.bool()?);
+    let asked = get_list(get, 12, |get| Ok((u16::try_from(get.u32()?).map_err(|_| get.damaged())?, get.u64()?)))?;
+    match asked.is_sorted_by(|a, b| a.0 < b.0) {
+        true => Ok(Route { point, unless_waiting, asked: asked.into_iter().collect() }),
+        false => Err(get.damaged()),
+    }
 }
 
 fn put_numbers(out: &mut Vec<u8>, numbers: &[u64]) {

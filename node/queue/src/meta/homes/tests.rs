@@ -1,0 +1,133 @@
+use super::*;
+use crate::meta::{MetaCommand, MetaMachine, MetaReply};
+use moso_proto::homes::{NAME, point_of_key, position};
+use moso_proto::object::{Node, ShardTable, kind};
+
+/// A cluster in which node N leads the shards N, N + nodes, and so on.
+struct Cluster {
+    meta: MetaMachine,
+    planner: Planner,
+    led: Vec<Led>,
+    samples: Vec<Sample>,
+}
+
+impl Cluster {
+    fn new(nodes: u32, queues: &[&str]) -> Cluster {
+        let mut meta = MetaMachine::new();
+        let node =
+            Node { api: "a:1".into(), peer: "p:1".into(), http: "h:1".into(), zone: String::new(), drain: false };
+        let table = ShardTable { replicas: vec![vec![1]; 24], ..ShardTable::default() };
+        meta.apply(1, &MetaCommand::found("test".into(), vec![(1, node)], table).encode()).unwrap();
+        let led =
+            |shard: u16| Led { shard, thread: (u32::from(shard) % nodes, 0), has_idle_cores: true, ..Led::default() };
+        let keys = |queue| (0..240).map(move |key| (position(point_of_key(queue, &key.to_string())), 10));
+        let samples = queues.iter().copied().flat_map(keys).collect();
+        let mut cluster = Cluster { meta, planner: Planner::default(), led: (1..=24).map(led).collect(), samples };
+        assert!(cluster.put(&Homes::default().settled()));
+        cluster
+    }
+
+    fn homes(&self) -> Homes {
+        MetaView::new(&self.meta).unwrap().homes().clone()
+    }
+
+    fn put(&mut self, homes: &Homes) -> bool {
+        let (kind, name, json) = (kind::HOMES.into(), NAME.into(), serde_json::to_string(homes).unwrap());
+        let put = MetaCommand::Put { kind, name, json, expected_version: None, author: "moso".into() };
+        matches!(self.meta.apply(1, &put.encode()).unwrap(), MetaReply::Ok(_))
+    }
+
+    /// Runs with a load that would keep this many thousandths of a thread busy. Returns the number of moves.
+    fn run(&mut self, looks: u32, load: u32) -> usize {
+        let mut moves = 0;
+        for _ in 0..looks {
+            let (homes, mut busy) = (self.homes(), BTreeMap::<Thread, u32>::new());
+            for (position, _) in &self.samples {
+                *busy.entry(self.led[usize::from(homes.of(*position)) - 1].thread).or_default() += load;
+            }
+            for led in &mut self.led {
+                led.busy = (busy.get(&led.thread).unwrap_or(&0) / self.samples.len() as u32).min(1_000);
+            }
+            for (range, to) in self.planner.look(&MetaView::new(&self.meta).unwrap(), &self.led, self.samples.clone()) {
+                let moved = self.homes().moved(range, to).unwrap();
+                assert!(self.put(&moved) && self.put(&moved.settled()));
+                moves += 1;
+            }
+        }
+        moves
+    }
+
+    fn used(&self) -> BTreeSet<u16> {
+        self.homes().shards_in(Range::ALL)
+    }
+}
+
+#[test]
+fn one_queue_spreads_over_all_nodes_and_comes_back_when_it_is_quiet() {
+    let mut cluster = Cluster::new(12, &["one"]);
+    assert_eq!(cluster.run(100, 650), 0);
+    cluster.run(30, 9_000);
+    assert_eq!(cluster.used().len(), 12);
+    assert!(cluster.led.iter().all(|led| (550..1_000).contains(&led.busy)), "{:?}", cluster.led);
+    assert_eq!(cluster.run(200, 9_000), 0, "it is stable");
+    cluster.run(12 * (QUIET_LOOKS + 1), 300);
+    assert_eq!(cluster.homes().ranges.len(), 1);
+}
+
+#[test]
+fn whole_queues_move_before_one_is_split() {
+    let queues = ["mail", "images", "reports", "search"];
+    let mut cluster = Cluster::new(3, &queues);
+    assert_eq!(cluster.run(20, 1_000), 1);
+    assert!(queues.iter().all(|queue| cluster.homes().shards_in(Range::of_queue(queue)).len() == 1));
+}
+
+#[test]
+fn nothing_splits_for_a_short_burst_without_idle_cores_or_for_one_key() {
+    let mut cluster = Cluster::new(3, &["one"]);
+    assert_eq!(cluster.run(1, 1_000) + cluster.run(1, 100), 0);
+    cluster.led.iter_mut().for_each(|led| led.has_idle_cores = false);
+    assert_eq!(cluster.run(20, 1_000), 0);
+    cluster = Cluster::new(3, &["one"]);
+    cluster.samples = vec![cluster.samples[0]; 100];
+    assert_eq!(cluster.run(20, 1_000), 0);
+}
+
+#[test]
+fn a_large_backlog_divides_a_home_until_it_has_drained() {
+    let mut cluster = Cluster::new(3, &["one"]);
+    cluster.led[0].live = BACKLOG_STEP - 1;
+    assert_eq!(cluster.run(5, 100), 0);
+    cluster.led[0].live += 1;
+    assert_eq!(cluster.run(3 * QUIET_LOOKS, 100), 2);
+    assert!(cluster.used().len() == 2 && !cluster.used().contains(&1));
+    cluster.led[0].live = 0;
+    cluster.run(1, 100);
+    assert_eq!(cluster.used().len(), 1);
+}
+
+#[test]
+fn a_home_leaves_a_full_disk_a_large_archive_or_many_classes_only_for_a_better_shard() {
+    let mut cluster = Cluster::new(3, &["one"]);
+    cluster.led.iter_mut().for_each(|led| led.lacks_space = true);
+    assert_eq!(cluster.run(5, 100), 0);
+    cluster.led[6].lacks_space = false;
+    assert_eq!((cluster.run(5, 100), cluster.used()), (1, [7].into()));
+    (cluster.led[6].ended, cluster.led[8].lacks_space) = (ARCHIVE_STEP, false);
+    assert_eq!((cluster.run(5, 100), cluster.used()), (1, [9].into()));
+    cluster.led[8].classes = CLASSES_MAX as u32 / 2;
+    assert_eq!((cluster.run(5, 100), cluster.used()), (1, [7].into()));
+}
+
+#[test]
+fn the_table_changes_only_by_one_move_at_a_time() {
+    let mut cluster = Cluster::new(3, &["one"]);
+    let (before, half) = (cluster.homes(), Range { first: 1 << 31, last: u32::MAX });
+    let moved = before.moved(half, 2).unwrap();
+    let unknown_shard = before.moved(half, 25).unwrap();
+    for wrong in [moved.settled(), Homes { epoch: 7, ..moved.clone() }, unknown_shard, Homes::default()] {
+        assert!(!cluster.put(&wrong), "{wrong:?}");
+    }
+    assert!(cluster.put(&moved));
+    assert!(!cluster.put(&moved.settled().moved(half, 3).unwrap()) && !cluster.put(&before));
+}
