@@ -12,7 +12,9 @@
 pub mod machine;
 pub mod sources;
 
-use crate::limits::{BATCH_BYTES_MAX, BATCHES_MAX, ENTRY_BYTES_TARGET, PROPOSALS_MAX, UNPERSISTED_MAX};
+use crate::limits::{
+    BATCH_BYTES_MAX, BATCHES_MAX, ENTRY_BYTES_TARGET, PACED_BYTES_MAX, PROPOSALS_MAX, UNPERSISTED_MAX,
+};
 use crate::output::{Append, Payload, Position, Role};
 use crate::pending::Pending;
 use crate::prepared::Prepared;
@@ -117,6 +119,10 @@ pub struct Core<M: Machine, T> {
     pub(crate) writes_wait: bool,
     /// Only full batches are proposed for now.
     pub(crate) gathers: bool,
+    /// A batched command must not be [paced](crate::pacing).
+    is_urgent: bool,
+    /// Number of submissions that have arrived while another was unanswered.
+    pub(crate) overlaps: u64,
     applied: Position,
     /// A received snapshot that may replace the state, and its position.
     prepared: Prepared<M::State>,
@@ -149,6 +155,8 @@ impl<M: Machine, T> Core<M, T> {
             sources: Sources::default(),
             writes_wait: false,
             gathers: false,
+            is_urgent: false,
+            overlaps: 0,
             applied,
             prepared: Prepared::none(),
             conf_state: None,
@@ -181,6 +189,11 @@ impl<M: Machine, T> Core<M, T> {
 
     pub(crate) fn has_batches(&self) -> bool {
         !self.batches.is_empty()
+    }
+
+    /// Whether the batched commands may wait a moment for others.
+    pub(crate) fn may_be_paced(&self) -> bool {
+        !self.is_urgent && self.batch_bytes < PACED_BYTES_MAX
     }
 
     /// Whether [`Core::flush`] or [`Core::turn`] may do anything.
@@ -249,9 +262,10 @@ impl<M: Machine, T> Core<M, T> {
         let priority = M::priority(command);
         match self.room(priority) {
             Ok(()) => {
+                self.overlaps += u64::from(priority == Priority::Low && self.has_low());
                 self.low_until = self.low_until.filter(|_| priority != Priority::Low);
                 self.machine.accepted(command);
-                self.gather(command.len(), Some(waiter), |entry| entry.push(command));
+                self.gather(command.len(), M::is_paced(command), Some(waiter), |entry| entry.push(command));
                 Ok(())
             }
             Err(rejected) => Err((rejected, waiter)),
@@ -283,7 +297,8 @@ impl<M: Machine, T> Core<M, T> {
     }
 
     /// Adds a command of about `bytes` to the open batch, or to a new one if it does not fit.
-    pub(crate) fn gather(&mut self, bytes: usize, waiter: Option<T>, push: impl FnOnce(&mut M::Entry)) {
+    pub(crate) fn gather(&mut self, bytes: usize, is_paced: bool, waiter: Option<T>, push: impl FnOnce(&mut M::Entry)) {
+        self.is_urgent = !is_paced || self.is_urgent && self.has_batches();
         if !self.batches.back().is_some_and(|batch| batch.entry.has_room(bytes)) {
             let batch = Batch { entry: M::Entry::default(), waiters: Vec::new() };
             self.batch_bytes += batch.entry.bytes();
@@ -422,7 +437,7 @@ impl<M: Machine, T> Core<M, T> {
         } else if !std::mem::replace(&mut self.raises_level, true) {
             // This does not ask for room, and a batch is dropped only with the leadership.
             let command = M::level_command(LEVEL);
-            self.gather(command.len(), None, |entry| entry.push(&command));
+            self.gather(command.len(), false, None, |entry| entry.push(&command));
         }
     }
 

@@ -20,6 +20,7 @@ use crate::limits::GATHER_MS_MAX;
 use crate::machine::Machine;
 use crate::members::{Members, Step};
 use crate::output::{Append, Position};
+use crate::pacing::Pacing;
 use crate::spare::Spares;
 use crate::transfers::{Floors, TransferProgress, Transfers};
 use crate::{Error, Message, Result};
@@ -103,7 +104,8 @@ impl Default for GroupConfig {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    pub mono_ms: u64,
+    /// By the clock that ticks have, which count milliseconds.
+    pub mono_us: u64,
     pub wall_ms: u64,
 }
 
@@ -119,7 +121,10 @@ pub struct Group<M: Machine, T, Q, C> {
     core: Core<M, T>,
     transfers: Transfers<C>,
     spares: Spares,
+    pacing: Pacing,
+    /// Until when commands wait for the last entry to be committed, and for the end of the pause after that, ms.
     gather_until_ms: u64,
+    pause_until_ms: Option<u64>,
     /// Reads for which the next turn will ask the quorum.
     new_reads: Vec<Read<Q>>,
     /// Reads that wait for the quorum's reply, by its context.
@@ -151,7 +156,9 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
             core,
             transfers: Transfers::new(),
             spares: Spares::default(),
+            pacing: Pacing::default(),
             gather_until_ms: 0,
+            pause_until_ms: None,
             new_reads: Vec::new(),
             asked_reads: BTreeMap::new(),
             ready_reads: VecDeque::new(),
@@ -227,23 +234,28 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         out: &mut CoreOutput<M, T>,
     ) -> std::result::Result<Option<u64>, S::Error> {
         self.ask_reads();
-        let in_flight = self.core.replica.last_index() > self.core.replica.committed_index();
-        self.core.gathers = in_flight && now.mono_ms < self.gather_until_ms;
+        let (now_ms, in_flight) =
+            (now.mono_us / 1_000, self.core.replica.last_index() > self.core.replica.committed_index());
+        let pause_until_us = self.pacing.turn(now.mono_us, !in_flight, std::mem::take(&mut self.core.overlaps));
+        self.pause_until_ms =
+            pause_until_us.filter(|_| self.core.may_be_paced()).map(|until_us| until_us.div_ceil(1_000));
+        self.core.gathers = in_flight && now_ms < self.gather_until_ms || self.pause_until_ms.is_some();
         let mut proposed = self.core.flush(now.wall_ms);
         if proposed.is_some() {
-            self.gather_until_ms = now.mono_ms + GATHER_MS_MAX;
+            self.gather_until_ms = now_ms + GATHER_MS_MAX;
+            self.pacing.proposed(now.mono_us);
         }
-        self.core.turn(now.mono_ms, out)?;
+        self.core.turn(now_ms, out)?;
         // A new leader's level must not wait for the next input.
         if !self.core.serves() && self.core.has_batches() {
             proposed = self.core.flush(now.wall_ms);
-            self.core.turn(now.mono_ms, out)?;
+            self.core.turn(now_ms, out)?;
         }
         if out.restored.is_some() {
             self.transfers.switch(&out.appends, |snapshot| store.switch(snapshot));
             self.flushable_bytes = 0;
         }
-        self.spares.sort(&self.core.replica, &mut out.messages, now.mono_ms);
+        self.spares.sort(&self.core.replica, &mut out.messages, now_ms);
         for peer in log.send(out.messages.drain(..)) {
             self.core.replica.report_unreachable(peer);
         }
@@ -254,7 +266,7 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         for context in out.reads.drain(..) {
             self.ready_reads.extend(self.asked_reads.remove(&context).unwrap_or_default());
         }
-        self.write_when_due(now.mono_ms, store, out)?;
+        self.write_when_due(now_ms, store, out)?;
         Ok(proposed)
     }
 
@@ -267,13 +279,13 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
     /// When the next turn is due even if no input arrives, ms.
     pub fn due_ms(&self) -> Option<u64> {
         let reads = self.reads_wait.map(|(_, asked_ms)| asked_ms + 1);
-        let batch = (self.core.gathers && self.core.has_batches()).then_some(self.gather_until_ms);
+        let batch = (self.core.gathers && self.core.has_batches()).then(|| self.gather_until_ms());
         [batch, self.spares.due_ms(self.core.replica.committed_index()), reads].into_iter().flatten().min()
     }
 
-    /// Until when commands wait for the last entry to be committed, ms.
+    /// Until when batched commands wait at most, as of the last turn, ms.
     pub fn gather_until_ms(&self) -> u64 {
-        self.gather_until_ms
+        self.pause_until_ms.unwrap_or(self.gather_until_ms)
     }
 
     fn ask_reads(&mut self) {

@@ -11,6 +11,7 @@ mod settlements;
 pub mod timeouts;
 
 use crate::core::{Core, Rejected};
+use crate::limits::PACED_READY_MS_MAX;
 use crate::machine::{Entry, Priority};
 use bytes::Bytes;
 use downtimes::Downtimes;
@@ -22,7 +23,7 @@ use moso_queue::dispatch::ready::Popped;
 use moso_queue::leader::ready_jobs::Startable;
 pub use moso_queue::leader::upstream::Wait;
 use moso_queue::machine::unwritten::Changes;
-use moso_queue::records::command::{Command, EntryBuilder, Reply, ResultStatus, is_submission};
+use moso_queue::records::command::{Command, EntryBuilder, Reply, ResultStatus, has_results, is_chunk, is_submission};
 use moso_queue::records::effect::{Jump, Signal};
 use moso_queue::records::job::ClassKeyRef;
 use moso_queue::records::job::WorkDone;
@@ -71,7 +72,7 @@ pub struct Events {
     pub signals: Vec<Signal>,
     /// Jobs that ended, as (queue, share, state, count).
     pub outcomes: Vec<(ClassKeyRef, JobState, u32)>,
-    /// The numbers and records of jobs that ended, while [`Core::report_ends`] is on.
+    /// The numbers and records of jobs that ended.
     pub ends: Vec<(u64, Bytes)>,
     /// The last jump of the shard's time.
     pub jump: Option<Jump>,
@@ -85,7 +86,6 @@ pub struct Jobs {
     /// Effects of the entry being applied. Kept to reuse its memory.
     effects: Effects,
     unwritten: Unwritten,
-    reports_ends: bool,
     is_starved: bool,
 }
 
@@ -97,7 +97,6 @@ impl Jobs {
             policy,
             leading: None,
             effects: Effects::default(),
-            reports_ends: false,
             is_starved: false,
         }
     }
@@ -170,16 +169,14 @@ impl crate::Machine for Jobs {
         events: &mut Events,
         replies: &mut Vec<Reply>,
     ) -> Result<(), String> {
-        let Jobs { jobs, policy, leading, effects, unwritten, reports_ends, .. } = self;
+        let Jobs { jobs, policy, leading, effects, unwritten, .. } = self;
         jobs.apply(entry, effects, replies).map_err(|error| error.to_string())?;
         if let Some(leading) = leading {
             leading.take_effects(jobs, effects, now_ms, policy.expiry);
             events.signals.append(&mut effects.signals);
             events.outcomes.append(&mut effects.outcomes);
-            if *reports_ends {
-                let ends = effects.ended_jobs.iter().filter(|(.., record)| !record.is_empty());
-                events.ends.extend(ends.map(|(seq, _, record)| (*seq, record.clone())));
-            }
+            let ends = effects.ended_jobs.iter().filter(|(.., record)| !record.is_empty());
+            events.ends.extend(ends.map(|(seq, _, record)| (*seq, record.clone())));
             events.jump = effects.jump.or(events.jump);
             leading.ready.take_effects(jobs, effects, &mut events.ready);
         }
@@ -234,6 +231,10 @@ impl crate::Machine for Jobs {
         if is_submission(command) { Priority::Low } else { Priority::High }
     }
 
+    fn is_paced(command: &[u8]) -> bool {
+        has_results(command) || is_submission(command) && !is_chunk(command)
+    }
+
     /// A result for an ended job is compared with the archive.
     fn needs_store(reply: &Reply) -> bool {
         let ended = ResultStatus::Refused(Code::AlreadyEnded);
@@ -263,11 +264,6 @@ impl<T> Core<Jobs, T> {
     /// How often the circuit breaker has paused lease expiry under this leadership.
     pub fn breaks(&self) -> u64 {
         self.machine.leading.as_ref().map_or(0, |leading| leading.leases.breaks)
-    }
-
-    /// Turns [`Events::ends`] on or off.
-    pub fn report_ends(&mut self, is_on: bool) {
-        self.machine.reports_ends = is_on;
     }
 
     /// Stops the clock of all leases while nodes are too busy to receive heartbeats.
@@ -325,8 +321,10 @@ impl<T> Core<Jobs, T> {
         if jobs.is_empty() {
             return Ok(Some(waiter));
         }
-        let &LeaseTo { session, worker, ttl_ms, request, queue } = to;
-        self.propose(&Command::Lease { session, worker: worker.into(), ttl_ms, request, queue, jobs }, Some(waiter));
+        let is_new =
+            |seq: &u64| machine.job(*seq).is_some_and(|job| machine.now_ms() < job.changed_ms + PACED_READY_MS_MAX);
+        let is_paced = jobs.iter().all(is_new);
+        self.propose_lease(jobs, to, is_paced, waiter);
         Ok(None)
     }
 
@@ -340,9 +338,13 @@ impl<T> Core<Jobs, T> {
     /// [`Core::next_job`] had before that command. If the submission is refused or a duplicate, no job has these
     /// numbers yet, and nothing is leased.
     pub fn lease_next(&mut self, seqs: Range<u64>, to: &LeaseTo<'_>, waiter: T) {
+        self.propose_lease(seqs.collect(), to, true, waiter);
+    }
+
+    fn propose_lease(&mut self, jobs: Vec<u64>, to: &LeaseTo<'_>, is_paced: bool, waiter: T) {
         let &LeaseTo { session, worker, ttl_ms, request, queue } = to;
-        let lease = Command::Lease { session, worker: worker.into(), ttl_ms, request, queue, jobs: seqs.collect() };
-        self.propose(&lease, Some(waiter));
+        let lease = Command::Lease { session, worker: worker.into(), ttl_ms, request, queue, jobs };
+        self.gather(0, is_paced, Some(waiter), |entry| entry.push_command(&lease));
     }
 
     /// Returns jobs to the index that were taken from it but not proposed. Whether they are still ready is checked when
@@ -414,6 +416,6 @@ impl<T> Core<Jobs, T> {
     }
 
     fn propose(&mut self, command: &Command, waiter: Option<T>) {
-        self.gather(0, waiter, |entry| entry.push_command(command));
+        self.gather(0, false, waiter, |entry| entry.push_command(command));
     }
 }

@@ -33,6 +33,7 @@ pub mod members;
 pub mod objects;
 mod output;
 pub mod pace;
+mod pacing;
 mod pending;
 mod prepared;
 mod quorum;

@@ -82,6 +82,10 @@ pub const UNPERSISTED_MAX: usize = 2;
 /// Maximum time that commands are batched while the previous entry is uncommitted, ms. Otherwise distant replicas would
 /// cost the commands a second round trip.
 pub const GATHER_MS_MAX: u64 = 10;
+/// A batch with this many bytes is not paced, because its entry costs little beside its commands.
+pub const PACED_BYTES_MAX: usize = 64 << 10;
+/// The lease of a job that has been ready for this long is not paced, ms. Its workers are busy, and must not wait.
+pub const PACED_READY_MS_MAX: u64 = 5;
 /// The state is written once this many live records have changed, because the owner encodes them within a turn.
 pub const WRITE_RECORDS_TARGET: usize = 8_192;
 /// The state is also written once this many records wait for the archive. Small writes reuse their memory, and occupy a

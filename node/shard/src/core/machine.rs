@@ -87,6 +87,11 @@ pub trait Machine: Sized {
         false
     }
 
+    /// Whether a command may wait a moment for others to share its entry.
+    fn is_paced(_command: &[u8]) -> bool {
+        false
+    }
+
     /// Determines how soon a command is refused under load.
     fn priority(_command: &[u8]) -> Priority {
         Priority::High

@@ -48,7 +48,7 @@ impl<T> Core<Jobs, T> {
         let said: Vec<_> = seqs.into_iter().filter_map(|seq| jobs.jobs().progress(jobs.job(seq)?).cloned()).collect();
         for some in said.chunks(PROGRESS_JOBS_MAX) {
             let command = Command::Progress(some.to_vec()).to_bytes();
-            self.gather(command.len(), None, |entry| entry.push(&command));
+            self.gather(command.len(), false, None, |entry| entry.push(&command));
         }
     }
 }

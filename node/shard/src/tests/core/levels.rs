@@ -189,7 +189,7 @@ impl Meta {
 
     fn run(&mut self) {
         loop {
-            let (mut log, now) = (Sink::default(), Now { mono_ms: 1, wall_ms: NOW_MS });
+            let (mut log, now) = (Sink::default(), Now { mono_us: 1_000, wall_ms: NOW_MS });
             self.group.turn(now, &mut log, &mut Sink::default(), &mut CoreOutput::default()).unwrap();
             let core = self.group.core_ref();
             assert!(!core.serves() || core.state().version() == 0 || core.state().level() == LEVEL);
