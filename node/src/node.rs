@@ -152,9 +152,9 @@ pub async fn run(
     let outbound = Outbound::new(peers.clone(), sessions.clone());
     let router = Arc::new(Router::new(local.clone(), peers.clone(), migration));
     Collector::start(&router);
+    crate::coordination::homes::install(&router);
     let dispatcher = Arc::new(Dispatcher::new(router.clone()));
     let info = Arc::new(ClusterInfo {
-        cpu_load: Default::default(),
         node_state: node_state.clone(),
         peers: peers.clone(),
         sessions: sessions.clone(),
@@ -303,10 +303,12 @@ fn start_threads(
     for group in groups {
         per_reactor[reactor_of(group.shard(), mailboxes.len())].insert(group.shard(), group);
     }
-    for ((mailbox, events), groups) in mailboxes.into_iter().zip(&loops.reactors).zip(per_reactor) {
+    for (number, ((mailbox, events), groups)) in mailboxes.into_iter().zip(&loops.reactors).zip(per_reactor).enumerate()
+    {
         let (states, states_thread) = StateWriter::start().map_err(threads)?;
         started.push(states_thread);
         let reactor = Reactor {
+            number,
             states,
             groups,
             mailbox,

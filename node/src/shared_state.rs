@@ -10,6 +10,7 @@ pub mod founding;
 pub mod health;
 pub mod inbox;
 pub mod live;
+pub mod load;
 pub mod metadata;
 pub mod names;
 pub mod offers;
@@ -89,6 +90,8 @@ pub struct ShardSlot {
     pub pending: AtomicBool,
     /// The leader has something to do for workflows or notifications.
     pub has_effects: AtomicBool,
+    /// Whether other shards have claims to unique keys here; only while the shard is led here.
+    pub has_claims: AtomicBool,
     /// When the leader must next look at its schedules, Unix ms.
     pub schedules_wake_ms: AtomicU64,
     /// Index up to which the log may be truncated, according to the leader: every replica has these entries on disk, or
@@ -125,6 +128,7 @@ impl ShardSlot {
             applied: Default::default(),
             pending: Default::default(),
             has_effects: Default::default(),
+            has_claims: Default::default(),
             schedules_wake_ms: u64::MAX.into(),
             matched: Default::default(),
             ended: Default::default(),
@@ -182,6 +186,7 @@ pub struct NodeState {
     pub dispatch: DispatchState,
     pub health: HealthState,
     pub counters: Counters,
+    pub load: load::Load,
     setup: Setup,
     ends: Arc<Ends>,
     hints: ArcSwap<BTreeMap<u32, Arc<NodeReport>>>,
@@ -200,7 +205,22 @@ impl NodeState {
     /// The state of a node that knows no other nodes yet.
     pub fn new(node: u32, setup: Setup, clock: Clock, shards: Shards, meta: Metadata, health: HealthState) -> Self {
         let (accounting, dispatch, counters, ends, hints, clocks) = Default::default();
-        NodeState { node, clock, shards, meta, accounting, dispatch, health, counters, setup, ends, hints, clocks }
+        let load = load::Load::new(setup.reactors);
+        NodeState {
+            node,
+            clock,
+            shards,
+            meta,
+            accounting,
+            dispatch,
+            health,
+            counters,
+            load,
+            setup,
+            ends,
+            hints,
+            clocks,
+        }
     }
 
     /// The state of a node without a configuration file or a replica of the meta group.

@@ -18,7 +18,7 @@ from conftest import PROGRAM, Queue, printed, script, until
 
 
 def test_values_and_arguments_of_any_size_come_back_in_order(pool: moso.Executor) -> None:
-    sizes = [0, 3_000, 3_060, 3_080, 33_000, 70_000, 5_000_000]
+    sizes = [0, 3_000, 33_000, 65_464, 65_524, 65_544, 70_000, 5_000_000]
     blocks = [os.urandom(size) for size in sizes]
     for chunksize in (1, 3):
         assert list(pool.map(bytes, blocks, chunksize=chunksize)) == blocks
@@ -173,7 +173,7 @@ def test_wrong_options_are_refused_by_name(queue: Queue) -> None:
 
 def test_only_the_owner_reads_a_value(queue: Queue) -> None:
     queue.start_worker()
-    values = [b"secret", b"secret" * 10_000]
+    values = [b"secret", b"secret" * 20_000]
     assert list(queue.pool(group="top").map(bytes, values, name="secrets")) == values
     task = moso.task("secrets")
     for token in (queue.cluster.token("bob"), queue.cluster.worker):

@@ -36,8 +36,10 @@ def serving(queue: Queue, **handlers: Callable[[Any, moso.Context], object]) -> 
 
 
 def test_json_arrives_unchanged_and_other_kinds_stay_queued(queue: Queue) -> None:
-    with serving(queue, echo=lambda payload, _: payload) as jobs:
+    with serving(queue, echo=lambda payload, _: payload, pad=lambda size, _: "x" * size) as jobs:
         other = jobs.enqueue("other")
+        # This output is too large to travel with its result.
+        assert jobs.enqueue("pad", 70_000).output() == "x" * 70_000
         for payload in [None, 0, {"é": [2**100, 0.1, True]}, "x" * 5000]:
             assert jobs.job("echo", jobs.enqueue("echo", payload).id).output() == payload
         job = jobs.enqueue("echo", [1])

@@ -32,7 +32,7 @@ const FUNCTION_AGE_MAX: Duration = Duration::from_secs(3_600);
 /// Number of files that are sent at once. A node takes eight large ones from all its clients.
 const UPLOADS: usize = 4;
 
-/// Submits calls of functions, which it sends only once. Its tasks stay in one shard while that is open, so that one
+/// Submits calls of functions, which it sends only once. Its tasks stay in one shard while that is a home, so that one
 /// call can wait for all.
 pub struct Calls {
     client: Client,
@@ -66,7 +66,7 @@ impl Calls {
     /// See [`Error`](crate::Error). An outage is waited out for 45 minutes.
     pub async fn submit(&mut self, name: &str, calls: &[(Bytes, Bytes)]) -> Result<Sent> {
         // The cluster keeps a file for several tasks only if they are in one shard.
-        if self.shard.is_some_and(|shard| !self.client.pool().is_open(shard)) {
+        if self.shard.is_some_and(|shard| !self.client.pool().is_home(&self.task.queue, shard)) {
             self.functions.clear();
         }
         let mut names = BTreeSet::new();
@@ -93,7 +93,7 @@ impl Calls {
         let names = names.into_iter().chain(files.iter().map(|(_, name)| name.clone())).collect();
         let task = TaskSpec { name: name.to_owned(), files: names, ..self.task.clone() };
         let submission = Submission::new(task).jobs(jobs.collect());
-        let submission = submission.starting_with_id(self.client.pool().submission_id(self.shard));
+        let submission = submission.starting_with_id(self.client.pool().submission_id(&self.task.queue, self.shard));
         let reply = patiently(|| self.client.submit(submission.clone())).await?;
         self.shard = shard_of_task(reply.task_id);
         let files = files.into_iter().map(|(at, name)| (reply.first_job_id + at as u64, name)).collect();

@@ -18,7 +18,7 @@ use std::time::Duration;
 const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(15);
 
 impl Client {
-    /// Prepares what a job returns for [`JobOutcome::value`](crate::JobOutcome::value). Up to 3 KiB travel with the
+    /// Prepares what a job returns for [`JobOutcome::value`](crate::JobOutcome::value). Up to 64 KiB travel with the
     /// result, and more is stored as a file that only the job's owner can read.
     ///
     /// # Errors

@@ -65,7 +65,7 @@ impl Client {
         parse(address, &reply.get_ref().json)
     }
 
-    /// Updates the list of open shards if this client has been idle, so that a new task avoids shards that have lost
+    /// Updates the table of homes if this client has been idle, so that a new task avoids shards that have lost
     /// their majority since. Once a submission may have been stored, it must stay with its shard.
     pub(crate) async fn refresh_if_idle(&self) {
         if self.pool().is_outdated(Instant::now()) && self.pool().claim_refresh(Instant::now()) {

@@ -8,7 +8,8 @@ use crate::net::pool::new_id;
 use crate::net::stubs::jobs;
 use crate::net::submission_id::SubmissionId;
 use bytes::Bytes;
-use moso_proto::id::{shard_of_submission, shard_of_unique_key};
+use moso_proto::homes::{point_of_key, point_of_submission};
+use moso_proto::id::named_shard;
 use moso_proto::v1::{ExtendRequest, JobSpec, Needs, Plan, Steps, SubmitReply, SubmitRequest, TaskSpec};
 use moso_proto::{Code, MESSAGE_BYTES_MAX};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use tonic::{Request, Response, Status};
 /// cluster remembers the id. Another process can do so too, using [`with_id`](Self::with_id).
 #[derive(Clone, Debug)]
 pub struct Submission {
-    /// Chosen as late as possible, because only a client knows which shards are open. Clones share it.
+    /// Chosen as late as possible, because it names the queue's current home. Clones share it.
     id: Arc<SubmissionId>,
     task: TaskSpec,
     jobs: Vec<JobSpec>,
@@ -97,9 +98,8 @@ impl Submission {
         self
     }
 
-    /// The id. Store it to be able to repeat the submission after a restart. If it is asked for before the first
-    /// submission, it is made without regard to the cluster: for high rates, take one of [`Client::submission_id`].
-    /// Once its ID has been read or set, a submission cannot switch from a full shard to another.
+    /// The id. Store it to be able to repeat the submission after a restart. Once its ID has been read or set, a
+    /// submission waits for its queue's home, instead of going to another shard while that one is full or unavailable.
     pub fn id(&self) -> [u8; 16] {
         self.id.fix()
     }
@@ -154,10 +154,23 @@ impl TryFrom<SubmitRequest> for Submission {
     }
 }
 
+/// The refusal of an attempt says nothing about an earlier one that got no answer.
+fn with_doubt(error: Error, id: &SubmissionId) -> Error {
+    match error {
+        // The earlier attempt was refused in the same way, if it arrived.
+        Error::Refused { code: Code::Invalid | Code::Conflict, .. } => error,
+        Error::Refused { code, message } if id.may_be_stored() => Error::Refused {
+            code: if code == Code::SubmissionExpired { Code::OutcomeUnknown } else { code },
+            message: format!("{message} (an earlier attempt got no answer, so its jobs may exist)"),
+        },
+        error => error,
+    }
+}
+
 impl Client {
-    /// A new id for [`Submission::with_id`], which leads to one of the shards that this cluster uses for new tasks now.
+    /// A new id for [`Submission::with_id`].
     pub fn submission_id(&self) -> [u8; 16] {
-        self.pool().submission_id(None)
+        new_id()
     }
 
     /// Submits a task with its jobs. When this returns, a majority of the shard's replicas has recorded all of them.
@@ -167,43 +180,54 @@ impl Client {
     ///
     /// # Errors
     /// See [`Error`]. After [`Error::Unavailable`] or [`Error::Unreachable`] the task may or may not exist. It is safe
-    /// to submit a clone of the same submission, which returns the first task's id.
+    /// to submit a clone of the same submission, which returns the first task's id. Once the cluster has forgotten the
+    /// submission's ID, the error is [`Code::OutcomeUnknown`].
     pub async fn submit(&self, submission: Submission) -> Result<SubmitReply> {
         if let Some(recorder) = self.recorder() {
             return submission.into_request().map(|request| recorder.record(request));
         }
         self.refresh_if_idle().await;
-        let id = &submission.id.clone();
+        let id = submission.id.clone();
         let bytes = submission.bytes();
-        let request = submission.into_request()?;
-        let shards = self.pool().shards();
-        // The node finds the shard of a task with steps, which may depend on its key or its parent.
-        let shard = (shards > 0 && request.steps.is_none()).then(|| {
-            match request.task.as_ref().filter(|task| !task.unique_key.is_empty()) {
-                Some(task) => shard_of_unique_key(&task.queue, &task.unique_key, shards).0,
-                None => shard_of_submission(&id.current(self.pool()), shards).0,
+        self.send_submission(submission.into_request()?, bytes, &id).await.map_err(|error| with_doubt(error, &id))
+    }
+
+    async fn send_submission(&self, request: SubmitRequest, bytes: usize, id: &SubmissionId) -> Result<SubmitReply> {
+        let pool = self.pool();
+        let shard = match request.task.as_ref() {
+            // The node finds the shard of a task with steps, which may depend on its key or its parent.
+            Some(task) if request.steps.is_none() && task.unique_key.is_empty() => {
+                let id = id.current(pool, &task.queue);
+                named_shard(&id).map(|shard| shard.0).or_else(|| pool.home(point_of_submission(&task.queue, &id)))
             }
-        });
-        self.pool().note_submission(request.jobs.len() as u64 + u64::from(request.array));
+            Some(task) if request.steps.is_none() => {
+                // The key chooses the shard, so the ID never has to change.
+                id.fix();
+                pool.home(point_of_key(&task.queue, &task.unique_key))
+            }
+            _ => None,
+        };
+        pool.note_submission(request.jobs.len() as u64 + u64::from(request.array), self.submissions().homes_epoch());
+        let begin = |request: &SubmitRequest| id.begin(pool, request.task.as_ref().map_or("", |task| &task.queue));
         // The limits on the lists of plans and steps would apply to a shared frame as a whole. The call is boxed, because
         // every small submission would otherwise carry its size.
         if bytes > SUBMISSION_SHARED_BYTES_MAX || request.plan.is_some() || request.steps.is_some() {
             let submit = |node, mut call: Request<SubmitRequest>| async move {
-                call.get_mut().submission_id = id.begin(self.pool());
+                call.get_mut().submission_id = begin(call.get_ref());
                 jobs(&node).submit(call).await.inspect_err(|status| self.submission_failed(id, status))
             };
             return Box::pin(self.call(shard, request, submit)).await;
         }
         let deadline = self.options().call_deadline;
         let submit = |node, call: Request<SubmitRequest>| async move {
-            let asked = (SubmitRequest { submission_id: id.begin(self.pool()), ..call.into_inner() }, bytes);
+            let asked = (SubmitRequest { submission_id: begin(call.get_ref()), ..call.into_inner() }, bytes);
             let reply = self.submissions().submit(&node, asked, deadline).await;
             reply.map(Response::new).inspect_err(|status| self.submission_failed(id, status))
         };
         self.call(shard, request, submit).await
     }
 
-    /// Records a failed attempt. The shard may have filled up, so the next attempt needs a recent list of open shards.
+    /// Records a failed attempt. The shard may have filled up, so the next attempt needs a recent table of homes.
     pub(crate) fn submission_failed(&self, id: &SubmissionId, status: &Status) {
         id.failed(status);
         self.refresh_when_due(None);
@@ -219,7 +243,12 @@ impl Client {
             request.submission_id = Bytes::copy_from_slice(&new_id());
         }
         let shard = shard_of_task(request.task_id);
-        self.call(shard, request, |node, call| async move { jobs(&node).extend(call).await }).await
+        let attempts = &SubmissionId::default();
+        let extend = |node, call| async move {
+            attempts.note_attempt();
+            jobs(&node).extend(call).await.inspect_err(|status| attempts.failed(status))
+        };
+        self.call(shard, request, extend).await.map_err(|error| with_doubt(error, attempts))
     }
 }
 

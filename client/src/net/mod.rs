@@ -5,7 +5,6 @@ pub mod pool;
 pub mod pushed_ends;
 pub mod recorder;
 pub mod retry;
-mod sticky;
 pub mod stubs;
 pub mod submission_id;
 pub mod submissions;

@@ -3,11 +3,10 @@
 use crate::error::{Error, Result};
 use crate::limits::NODES_MAX;
 use crate::net::connector::{Connection, Connector};
-use crate::net::sticky::Sticky;
 use moso_proto::health::Status;
-use moso_proto::id::{ShardId, name_shard, shard_of_submission};
+use moso_proto::homes::{Homes, Range, point_of_submission, position};
+use moso_proto::id::{ShardId, name_shard};
 use rand::RngExt as _;
-use rand::seq::IndexedRandom as _;
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -22,7 +21,7 @@ const SILENT: Duration = Duration::from_secs(30);
 const LEFT: Duration = Duration::from_secs(10);
 /// Age at which the list of nodes and leaders is updated.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
-/// It is also updated after this many jobs, because the cluster opens more shards as its load rises.
+/// It is also updated after this many jobs, because a node that no longer leads their shard must forward them.
 const REFRESH_JOBS: u64 = 20_000;
 
 /// A node chosen for a call.
@@ -51,9 +50,7 @@ struct State {
     leaders: HashMap<u16, Arc<str>>,
     /// Number of shards with which the cluster was created; 0: not known yet.
     shards: u16,
-    /// The shards that new tasks should go to, in order.
-    open: Vec<u16>,
-    sticky: Sticky,
+    homes: Option<Homes>,
     /// Jobs submitted since the last update.
     submitted: u64,
     refreshed: Option<Instant>,
@@ -198,39 +195,35 @@ impl Pool {
         self.lock().shards
     }
 
-    /// Whether new tasks can be sent to this shard.
-    pub fn is_open(&self, shard: u16) -> bool {
-        self.lock().open.contains(&shard)
+    /// The shard for new tasks with this point. `None`: the cluster has not said yet.
+    pub fn home(&self, point: u64) -> Option<u16> {
+        self.lock().homes.as_ref().map(|homes| homes.of(position(point)))
     }
 
-    /// A new submission id that leads to this shard as long as that is open, or else to any open one.
-    pub fn submission_id(&self, shard: Option<u16>) -> [u8; 16] {
-        let open = &self.lock().open;
-        let chosen = shard.filter(|shard| open.contains(shard)).or_else(|| open.choose(&mut rand::rng()).copied());
-        chosen.map_or_else(new_id, |shard| name_shard(new_id(), ShardId(shard)))
+    /// Whether some of a queue's new tasks go to this shard.
+    pub fn is_home(&self, queue: &str, shard: u16) -> bool {
+        let range = Range::of_queue(queue);
+        let overlaps = |own: Range| own.first <= range.last && range.first <= own.last;
+        self.lock().homes.as_ref().is_none_or(|homes| homes.iter().any(|(own, home)| home == shard && overlaps(own)))
     }
 
-    /// The open shard that the latest submissions went to, or another one if that has had its turn.
-    pub fn current_shard(&self, now: Instant) -> Option<u16> {
-        let State { sticky, open, .. } = &mut *self.lock();
-        sticky.shard(open, now)
+    /// A new submission id that names this shard as long as that is a home of the queue, or else one that is.
+    pub fn submission_id(&self, queue: &str, shard: Option<u16>) -> [u8; 16] {
+        let id = new_id();
+        let chosen =
+            shard.filter(|shard| self.is_home(queue, *shard)).or_else(|| self.home(point_of_submission(queue, &id)));
+        chosen.map_or(id, |shard| name_shard(id, ShardId(shard)))
     }
 
-    pub fn note_submission(&self, jobs: u64) {
+    /// Counts new jobs. `homes_epoch` is the latest that a node has mentioned.
+    pub fn note_submission(&self, jobs: u64, homes_epoch: u64) {
         let mut state = self.lock();
-        state.sticky.add(jobs);
         state.submitted += jobs;
-        if state.submitted >= REFRESH_JOBS {
+        if state.submitted >= REFRESH_JOBS || state.homes.as_ref().is_some_and(|homes| homes.epoch < homes_epoch) {
             state.submitted = 0;
             drop(state);
             self.forget(Instant::now());
         }
-    }
-
-    /// Whether a submission ID leads to a shard that the cluster no longer offers for new tasks.
-    pub fn is_closed(&self, id: &[u8; 16]) -> bool {
-        let state = self.lock();
-        state.shards > 0 && !state.open.is_empty() && !state.open.contains(&shard_of_submission(id, state.shards).0)
     }
 
     pub fn leader(&self, shard: u16) -> Option<Arc<str>> {
@@ -256,8 +249,7 @@ impl Pool {
         state.refreshed = Some(now);
         state.submitted = 0;
         state.shards = status.founding_shards;
-        state.open = status.open_shards.iter().copied().filter(|shard| *shard > 0).collect();
-        state.open.sort_unstable();
+        state.homes = Some(status.homes.clone());
         if !self.discover {
             return;
         }
@@ -372,6 +364,7 @@ pub(crate) fn new_id() -> [u8; 16] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use moso_proto::id::named_shard;
     use moso_proto::view::{Cluster, NodeView, ShardView};
     use std::collections::BTreeSet;
 
@@ -387,18 +380,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn ids_lead_to_the_open_shards() {
+    async fn ids_name_the_homes_of_their_queue() {
         let pool = Pool::new(vec!["seed:9".into()], true, Connector::default()).unwrap();
-        let mut status = cluster();
-        (status.founding_shards, status.open_shards) = (64, vec![70, 3, 40]);
+        let (mut status, split) = (cluster(), Range::of_queue("split"));
+        status.homes.ranges = vec![(0, 3), (split.first.midpoint(split.last), 70), (split.last + 1, 3)];
         pool.adopt(&status, Instant::now());
-        let drawn = |shard| {
-            let ids = (0..300).map(|_| pool.submission_id(shard));
-            ids.map(|id| shard_of_submission(&id, 64).0).collect::<BTreeSet<_>>()
+        let drawn = |queue, shard| {
+            let ids = (0..300).map(|_| pool.submission_id(queue, shard));
+            ids.map(|id| named_shard(&id).unwrap().0).collect::<BTreeSet<_>>()
         };
-        assert_eq!(drawn(None), [3, 40, 70].into());
-        assert_eq!((drawn(Some(3)), drawn(Some(70))), ([3].into(), [70].into()));
-        assert_eq!(drawn(Some(65)), drawn(None), "a restore has taken that shard away");
+        assert_eq!((drawn("split", None), drawn("whole", None)), ([3, 70].into(), [3].into()));
+        assert_eq!((drawn("split", Some(70)), drawn("whole", Some(70))), ([70].into(), [3].into()));
     }
 
     #[tokio::test]

@@ -1,13 +1,13 @@
-//! The ID of a submission, which also determines its shard.
+//! The ID of a submission. One that the client chooses names the queue's home, so that the task needs no other shard.
 //!
 //! Only that shard recognises a repeat, so a new ID could create a second task. The ID therefore changes only if every
 //! attempt so far was definitely refused, and the program has never seen it.
 
 use crate::net::pool::{Pool, new_id};
 use bytes::Bytes;
+use moso_proto::id::named_shard;
 use moso_proto::{Code, META_CODE};
 use std::sync::{Mutex, MutexGuard};
-use std::time::Instant;
 use tonic::Status;
 
 #[derive(Debug, Default)]
@@ -25,9 +25,10 @@ struct State {
 }
 
 impl State {
-    fn choose(&mut self, pool: &Pool) -> [u8; 16] {
-        let kept = self.id.filter(|id| self.is_fixed || self.maybe_stored > 0 || !pool.is_closed(id));
-        *self.id.insert(kept.unwrap_or_else(|| pool.submission_id(pool.current_shard(Instant::now()))))
+    fn choose(&mut self, pool: &Pool, queue: &str) -> [u8; 16] {
+        let is_current = |id: &[u8; 16]| named_shard(id).is_none_or(|shard| pool.is_home(queue, shard.0));
+        let kept = self.id.filter(|id| self.is_fixed || self.maybe_stored > 0 || is_current(id));
+        *self.id.insert(kept.unwrap_or_else(|| pool.submission_id(queue, None)))
     }
 }
 
@@ -49,16 +50,21 @@ impl SubmissionId {
     }
 
     /// The ID that an attempt would use now.
-    pub fn current(&self, pool: &Pool) -> [u8; 16] {
-        self.lock().choose(pool)
+    pub fn current(&self, pool: &Pool, queue: &str) -> [u8; 16] {
+        self.lock().choose(pool, queue)
     }
 
     /// Records the start of an attempt, and returns the ID to send.
-    pub fn begin(&self, pool: &Pool) -> Bytes {
+    pub fn begin(&self, pool: &Pool, queue: &str) -> Bytes {
         let mut state = self.lock();
-        let id = state.choose(pool);
+        let id = state.choose(pool, queue);
         state.maybe_stored += 1;
         Bytes::copy_from_slice(&id)
+    }
+
+    /// Records the start of an attempt whose request has its own ID.
+    pub fn note_attempt(&self) {
+        self.lock().maybe_stored += 1;
     }
 
     /// Records the failure of an attempt.
@@ -83,13 +89,12 @@ impl SubmissionId {
 mod tests {
     use super::*;
     use crate::net::connector::Connector;
-    use moso_proto::id::shard_of_submission;
     use moso_proto::view::Cluster;
     use std::time::Instant;
 
-    fn pool(open: u16) -> Pool {
+    fn pool(home: u16) -> Pool {
         let mut status = moso_proto::health::Status::new(Cluster::default(), 0, Vec::new());
-        (status.founding_shards, status.open_shards) = (6, vec![open]);
+        status.homes.ranges = vec![(0, home)];
         let pool = Pool::new(vec!["seed:9".into()], true, Connector::default()).unwrap();
         pool.adopt(&status, Instant::now());
         pool
@@ -101,18 +106,18 @@ mod tests {
         Some(status)
     }
 
-    /// Whether a submission leaves its closed shard after these answers. `None` is a success, or no answer.
+    /// Whether a submission leaves its former home after these answers. `None` is a success, or no answer.
     fn moves(is_known: bool, answers: &[Option<Status>]) -> bool {
         let (id, before) = (SubmissionId::default(), pool(1));
-        let first = id.current(&before);
+        let first = id.current(&before, "Q");
         for answer in answers {
-            assert_eq!(id.begin(&before)[..], first, "it stays while its shard is open");
+            assert_eq!(id.begin(&before, "Q")[..], first, "it stays while its shard is the home");
             answer.iter().for_each(|status| id.failed(status));
         }
         if is_known {
             id.fix();
         }
-        shard_of_submission(&id.current(&pool(2)), 6).0 == 2
+        named_shard(&id.current(&pool(2), "Q")).unwrap().0 == 2
     }
 
     #[tokio::test]

@@ -7,6 +7,8 @@ use crate::net::stubs::jobs;
 use moso_proto::v1::{Fault, NumberedSubmission, SubmitAnswer, SubmitAnswers, SubmitFrame, SubmitReply, SubmitRequest};
 use moso_proto::{META_CODE, META_LEADER, META_RETRY_AFTER};
 use std::collections::HashMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -26,9 +28,15 @@ struct Pending {
 #[derive(Default)]
 pub(crate) struct Submissions {
     streams: Mutex<HashMap<Arc<str>, mpsc::Sender<Pending>>>,
+    homes_epoch: Arc<AtomicU64>,
 }
 
 impl Submissions {
+    /// The epoch of the cluster's homes, according to the last answer.
+    pub fn homes_epoch(&self) -> u64 {
+        self.homes_epoch.load(Relaxed)
+    }
+
     /// Submits about `bytes` bytes to a node. The status is the same as from a call.
     pub async fn submit(
         &self,
@@ -49,19 +57,19 @@ impl Submissions {
         }
         let (stream, asked) = mpsc::channel(SUBMISSIONS_QUEUED_MAX);
         streams.insert(node.address.clone(), stream.clone());
-        tokio::spawn(run(node.clone(), asked, deadline));
+        tokio::spawn(run(node.clone(), asked, deadline, self.homes_epoch.clone()));
         stream
     }
 }
 
 /// Opens a stream and serves it until it ends or the client is dropped.
-async fn run(node: Node, mut asked: mpsc::Receiver<Pending>, deadline: Duration) {
+async fn run(node: Node, mut asked: mpsc::Receiver<Pending>, deadline: Duration, homes_epoch: Arc<AtomicU64>) {
     let (out, frames) = mpsc::channel(1);
     let mut stub = jobs(&node);
     let opened = tokio::time::timeout(deadline, stub.submit_stream(ReceiverStream::new(frames))).await;
     let status = match opened {
         Ok(Ok(response)) => {
-            let mut talk = OpenStream::default();
+            let mut talk = OpenStream { homes_epoch, ..OpenStream::default() };
             let status = of_stream(talk.run(&mut asked, out, response.into_inner()).await);
             talk.waiting.into_values().for_each(|told| drop(told.send(Err(status.clone()))));
             status
@@ -85,6 +93,7 @@ struct OpenStream {
     /// The next frame, and its size.
     frame: SubmitFrame,
     bytes: usize,
+    homes_epoch: Arc<AtomicU64>,
 }
 
 impl OpenStream {
@@ -102,7 +111,10 @@ impl OpenStream {
             tokio::select! {
                 biased;
                 told = answers.message() => match told {
-                    Ok(Some(told)) => told.answers.into_iter().for_each(|answer| self.tell(answer)),
+                    Ok(Some(told)) => {
+                        self.homes_epoch.store(told.homes_epoch, Relaxed);
+                        told.answers.into_iter().for_each(|answer| self.tell(answer));
+                    }
                     Ok(None) => return Status::unavailable("the node closed the submission stream"),
                     Err(status) => return status,
                 },

@@ -13,7 +13,7 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-/// Maximum number of jobs in a batch. A task lives in one shard, so smaller batches spread the work over more nodes.
+/// Maximum number of jobs in a batch. A task lives in one shard, so only separate batches can use all homes of a queue.
 const BATCH_JOBS_MAX: usize = 1_000;
 /// Maximum size of a batch's payloads in bytes. A batch is one log entry, which delays the shard's other work.
 const BATCH_BYTES_MAX: usize = 1 << 20;

@@ -1,8 +1,7 @@
 //! The cores and memory that this process may use, from which defaults follow.
 
+use moso_base::cgroup::Cgroups;
 use moso_base::process;
-use std::fs::read_to_string;
-use std::path::Path;
 use std::sync::LazyLock;
 
 /// Caches grow by their minimum size for each this many bytes. That is about 3 %: jobs need most of the memory.
@@ -23,8 +22,7 @@ impl Machine {
     /// gives the same configuration.
     pub fn get() -> Machine {
         static MACHINE: LazyLock<Machine> = LazyLock::new(|| {
-            let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
-            let limit = memory_limit(Path::new("/sys/fs/cgroup"), &groups).unwrap_or(u64::MAX);
+            let limit = Cgroups::of_this_process().memory_limit().unwrap_or(u64::MAX);
             Machine {
                 // This respects CPU quotas and affinity.
                 cores: std::thread::available_parallelism().map_or(1, usize::from),
@@ -44,24 +42,6 @@ impl Machine {
     }
 }
 
-/// The lowest memory limit of a process's cgroups and their ancestors, bytes. `groups` is its `/proc/PID/cgroup`.
-fn memory_limit(root: &Path, groups: &str) -> Option<u64> {
-    let mut limits = Vec::new();
-    for line in groups.lines() {
-        let mut fields = line.splitn(3, ':').skip(1);
-        let (dir, files): (_, &[&str]) = match fields.next() {
-            Some("") => (root.to_owned(), &["memory.max", "memory.high"]),
-            Some("memory") => (root.join("memory"), &["memory.limit_in_bytes"]),
-            _ => continue,
-        };
-        for group in Path::new(fields.next().unwrap_or_default().trim_start_matches('/')).ancestors() {
-            let read = |file| read_to_string(dir.join(group).join(file)).ok()?.trim().parse::<u64>().ok();
-            limits.extend(files.iter().filter_map(read));
-        }
-    }
-    limits.into_iter().min()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -73,18 +53,5 @@ mod tests {
             (machine.cache_factor(), machine.compaction_threads())
         });
         assert_eq!(sizes, [(1, 1), (1, 1), (1, 4), (8, 4), (16, 16)]);
-    }
-
-    #[test]
-    fn the_lowest_cgroup_limit_counts() {
-        let root = tempfile::tempdir().unwrap();
-        let files = [("a/memory.max", "4096"), ("a/b/memory.max", "max"), ("memory/memory.limit_in_bytes", "512\n")];
-        for (file, text) in files {
-            let path = root.path().join(file);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, text).unwrap();
-        }
-        let limits = ["0::/a/b", "4:memory:/docker/1", "0::/"].map(|groups| memory_limit(root.path(), groups));
-        assert_eq!(limits, [Some(4_096), Some(512), None]);
     }
 }

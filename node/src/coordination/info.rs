@@ -1,18 +1,15 @@
 //! The cluster as this node sees it: its own figures, and what the other nodes reported.
 
-use super::cpu_load::CpuLoad;
 use crate::coordination::hints::waiting;
 use crate::coordination::outlook::{all_moves, moves_led_here};
-use crate::local_shards::mailbox::reactor_of;
 use crate::model::hints::{Figures, ShardStatus};
 use crate::net::peer::Peers;
 use crate::net::tls::{Tls, validity};
 use crate::shared_state::NodeState;
-use crate::shared_state::outlook::Outlook;
 use crate::shared_state::rejections::Rejections;
 use crate::shared_state::sessions::Sessions;
 use crate::shared_state::updates::NodeReport;
-use moso_base::clock::{Clock, day_of};
+use moso_base::clock::Clock;
 use moso_base::process;
 use moso_proto::health::{NodeHealth, Status};
 use moso_proto::level::LEVEL;
@@ -20,8 +17,6 @@ use moso_proto::object::Subject;
 use moso_proto::view::{Cluster, LimitView, NodeView, QueueView, Rejected, ShardView};
 use moso_queue::dispatch::usage::Usage;
 use moso_queue::meta::MetaView;
-use moso_queue::meta::growth::{self, Led};
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,7 +33,6 @@ pub struct ClusterInfo {
     pub rejections: Arc<Rejections>,
     pub tls: Option<Arc<Tls>>,
     pub clock: Clock,
-    pub cpu_load: Mutex<CpuLoad>,
 }
 
 /// For each limit, the number of jobs that use it and the maximum.
@@ -53,21 +47,6 @@ fn limits(meta: &MetaView, usage: &Usage) -> Vec<LimitView> {
         max_running: meta.limit(object),
     };
     limits.map(view).collect()
-}
-
-fn open_shards(meta: &MetaView, status: &Status, outlook: &Outlook, day: u16) -> Vec<u16> {
-    let health: BTreeMap<u32, &NodeHealth> = status.health.iter().map(|of| (of.node, of)).collect();
-    let usable = status.cluster.shards.iter().filter(|view| (1..=meta.growth().usable).contains(&view.shard));
-    let led = usable.filter(|view| view.leader > 0 || !outlook.is_lost(view.shard)).filter_map(|view| {
-        // Clients keep the list for a while, and an election is short.
-        let node = Some(view.leader).filter(|leader| *leader > 0).or(view.replicas.first().copied())?;
-        let health = health.get(&node)?;
-        let count = health.reactors.max(1) as usize;
-        // With one more than there are busy cores, the reactors in use cannot all be saturated.
-        let needed = health.busy_cores.map_or(count, |cores| count.min(cores as usize + 1));
-        Some(Led { shard: view.shard, node, reactor: (reactor_of(view.shard, count), needed), live: view.live })
-    });
-    growth::open(meta, &led.collect::<Vec<_>>(), day)
 }
 
 impl ClusterInfo {
@@ -110,7 +89,6 @@ impl ClusterInfo {
         health.authority_end_ms = validity.map(|validity| validity.authority_end_ms);
         health.clock_off_ms = Some(self.clock.system_base_ms() - self.clock.base_of_ms(self.clock.wall_ms()));
         health.reactors = self.node_state.setup().reactors as u32;
-        health.busy_cores = Some(self.cpu_load.lock().busy_cores(self.clock.mono_us(), process::cpu_us));
         health.shards = self.node_state.shards.stored.load(Ordering::Relaxed);
         health.history_fails = self.node_state.ends().fails.load(Ordering::Relaxed);
         health.failing_tasks = self.node_state.health.failing_tasks().names();
@@ -170,8 +148,7 @@ impl ClusterInfo {
         status.founding_shards = self.node_state.shards.founding();
         (status.moves, status.last_backup_ms) = (all_moves(&self.node_state, &status.health), meta.last_backup_ms());
         status.failed_payloads = self.node_state.health.failed_payloads.load().to_vec();
-        status.open_shards =
-            open_shards(&meta, &status, &self.node_state.health.outlook(), day_of(self.clock.wall_ms()));
+        status.homes = super::homes::for_clients(&self.node_state);
         status
     }
 

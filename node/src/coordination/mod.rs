@@ -3,7 +3,6 @@
 mod batch_jobs;
 mod blobs;
 pub mod caps;
-mod cpu_load;
 pub mod deletion;
 pub mod demand;
 pub mod dispatch;
@@ -12,6 +11,7 @@ pub mod exclusions;
 pub mod explain;
 pub mod hints;
 pub mod history;
+pub mod homes;
 pub mod info;
 pub mod messages;
 pub mod migration;

@@ -27,6 +27,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub use controller::newest_statuses;
+
 /// How often the table is checked when nothing changes.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How often the meta group's leader checks it while replicas move: the next move waits for one to end.

@@ -3,7 +3,7 @@
 use super::router::Router;
 use crate::local_shards::calls::{GetOutputs, GetRemade, ResumeTask, WhichEnded};
 use crate::local_shards::local::LocalShards;
-use crate::local_shards::query::on_reactor;
+use crate::local_shards::query::peek;
 use crate::shared_state::ShardSlot;
 use crate::shared_state::request::{JobRequest, Request};
 use futures::future::join_all;
@@ -90,7 +90,7 @@ async fn dependencies(local: &LocalShards, shard: u16, kind: Kind) -> Dependenci
 /// Empty if this node no longer leads the shard.
 async fn due(local: &LocalShards, shard: u16) -> Due {
     let (meta, usage) = (local.node_state.meta.load_full(), local.node_state.accounting.usage().clone());
-    let due = on_reactor(local, shard, move |s| duties::due(s.machine, Facts { meta: &meta, usage: &usage }));
+    let due = peek(local, shard, move |s| duties::due(s.machine, Facts { meta: &meta, usage: &usage }));
     due.await.unwrap_or_default()
 }
 

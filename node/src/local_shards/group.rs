@@ -22,7 +22,7 @@ use crate::local_shards::state_writer::{StateWrite, StateWriter};
 use crate::net::peer::Peers;
 use crate::shared_state::request::{ConfirmedState, Query, Requested};
 use crate::shared_state::{Counters, NodeState};
-use moso_base::clock::{Clock, Reading};
+use moso_base::clock::{Clock, MONO_START_MS, Reading};
 use moso_base::error::Error;
 use moso_base::limits::{CACHE_SHARE_MAX, CACHE_SHARE_MIN, ENTRY_CACHE_BYTES, UNWRITTEN_BYTES};
 use moso_proto::shards::node_of;
@@ -217,7 +217,7 @@ impl<K: Kind> Group<K> {
     pub fn turn(&mut self, cx: &Context<'_>) -> Result<(), Error> {
         let mut out = self.out.take().unwrap_or_default();
         let (start, before) = (cx.clock.read(), self.core().replica_ref().applied_index());
-        let now = Now { mono_ms: start.mono_ms, wall_ms: start.wall_ms };
+        let now = Now { mono_us: MONO_START_MS * 1_000 + start.mono_us, wall_ms: start.wall_ms };
         let proposed = self.raft.turn(now, &mut GroupLog { shard: self.shard, cx }, &mut self.store, &mut out)?;
         if self.store.hand_over(cx.states) {
             cx.node_state.health.disk().store_found_full();
@@ -233,7 +233,7 @@ impl<K: Kind> Group<K> {
             restored: restored.is_some(),
         };
         if turned.applied || proposed.is_some() || out.role.is_some() {
-            cx.clock.note_work(now.mono_ms);
+            cx.clock.note_work(start.mono_ms);
         }
         if turned.applied || turned.restored {
             K::before_answers(self, cx);

@@ -15,9 +15,11 @@ use moso_queue::leader::admission::space::history_pause_ms;
 use moso_queue::meta::Object;
 use moso_queue::records::command::{Command, JobResult, Outcome, Reply, ResultStatus, is_chunk, is_submission};
 use moso_queue::records::job::EndedJob;
+use moso_queue::records::origin::UniqueKey;
 use moso_shard::jobs::HeartbeatReply;
 use moso_shard::objects::Objects;
 use moso_store::keys::EndedKind;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -51,9 +53,13 @@ pub struct LocalShards {
     /// Collects quota under a cap for a shard led here, and returns whether the shard has any. Set once other nodes can
     /// be asked.
     pub collector: OnceLock<Collect>,
+    /// Runs [`claim_keys`](moso_queue::leader::homes::claim_keys). Set likewise.
+    pub claimer: OnceLock<Claim>,
 }
 
 type Collect = Box<dyn Fn(u16, Capped) -> BoxFuture<'static, bool> + Send + Sync>;
+type Claim = Box<dyn Fn((u16, u64), BTreeSet<Arc<UniqueKey>>) -> BoxFuture<'static, Claimed> + Send + Sync>;
+pub type Claimed = Result<BTreeMap<Arc<UniqueKey>, u64>, Fault>;
 
 /// Waits for a reactor's reply.
 pub async fn in_time<T>(answer: oneshot::Receiver<T>, time: Duration, shard: u16) -> Result<T, Fault> {
@@ -72,6 +78,7 @@ impl LocalShards {
             largest_body: Default::default(),
             body_bytes: AtomicUsize::new(0),
             collector: OnceLock::new(),
+            claimer: OnceLock::new(),
         }
     }
 

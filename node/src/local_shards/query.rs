@@ -5,9 +5,11 @@ mod archive;
 mod blobs;
 mod bulk;
 mod counts;
+mod homes;
 mod jobs;
 mod lists;
 mod meta;
+mod peeked;
 mod schedules;
 mod single;
 mod tasks;
@@ -40,8 +42,7 @@ const STEP_VIEWS: usize = 500;
 const STEP_IDS: usize = 250;
 /// Maximum bytes of ended jobs in one page: they include their output, and frames between nodes are limited.
 const STEP_BYTES: usize = 2 << 20;
-/// Archive records examined for one page: the most that the store returns at once. If it returns fewer, there are no
-/// more.
+/// Archive records examined for one page: the most that the store returns at once.
 const ARCHIVE_STEP: usize = ROWS_READ_MAX;
 
 /// Runs `f` on the shard's reactor, once a quorum has confirmed that this node still leads, and the store has everything.
@@ -53,7 +54,8 @@ pub(crate) async fn on_reactor<T: Send + 'static>(
     confirmed(local, shard, Request::Query, f).await
 }
 
-/// The same without a write, which would cost the shard much more than the read. `f` must not rely on the store alone.
+/// The same without a write, which would cost the shard much more than the read. `f` must not rely on the store alone:
+/// see [`peeked`].
 pub(crate) async fn peek<T: Send + 'static>(
     local: &LocalShards,
     shard: u16,
@@ -130,7 +132,7 @@ pub struct ShardQuery<'a> {
 }
 
 impl ShardQuery<'_> {
-    /// Reads from the store, once it has everything acknowledged so far.
+    /// Reads from the store, once it has everything acknowledged so far. That costs a write, so it is only for scans.
     async fn read_store<T: Send + 'static>(
         &self,
         read: impl FnOnce(&StateStore) -> Result<T, Fault> + Send + 'static,

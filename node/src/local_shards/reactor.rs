@@ -39,6 +39,8 @@ enum Load {
 }
 
 pub struct Reactor {
+    /// Its position among the node's reactors.
+    pub number: usize,
     pub groups: BTreeMap<u16, AnyGroup>,
     pub mailbox: Arc<Mailbox>,
     /// For quick writes to the log.
@@ -179,6 +181,7 @@ impl Reactor {
     }
 
     fn tick(&mut self, now: u64, dirty: &mut Vec<u16>) -> Result<(), Error> {
+        self.node_state.load.note_reactor(self.number);
         self.refresh_policy();
         self.end_retired();
         let draining = self.mailbox.is_draining();

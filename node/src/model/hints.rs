@@ -117,6 +117,8 @@ pub struct ShardStatus {
     pub leased: u64,
     /// Jobs that have ended since the shard was created.
     pub ended: u64,
+    /// Classes that have live jobs or tasks.
+    pub classes: u32,
     /// Memory used by the shard's jobs.
     pub job_bytes: u64,
 }

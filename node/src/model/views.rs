@@ -4,7 +4,6 @@ pub mod attempts;
 
 pub use moso_queue::leader::task_views::{ended_task, live_task};
 
-use crate::model::job_output::JobOutput;
 use bytes::Bytes;
 use moso_proto::{JobState, ShardId, v1};
 use moso_queue::base::codec::{Get, Put};
@@ -149,14 +148,14 @@ pub fn ended_job(shard: ShardId, ended: &EndedJob, meta: &MetaView) -> v1::JobVi
     }
     view.ended_ms = ended.ended_ms;
     view.worker = ended.worker.to_string();
-    let Report { exit_code, errors, output, cpu_ms, memory_peak_kib, disk_peak_kib, started_ms, details } =
+    let Report { exit_code, errors, cpu_ms, memory_peak_kib, disk_peak_kib, started_ms, details, output: _, value: _ } =
         &ended.report;
     view.exit_code = *exit_code;
     view.errors = errors
         .iter()
         .map(|(source, code, text)| v1::ErrorPair { source: source.to_string(), code: *code, text: text.to_string() })
         .collect();
-    view.output = JobOutput::decode(output).printed;
+    view.output = ended.report.printed_and_returned().0;
     view.details = details.clone();
     view.cpu_ms = *cpu_ms;
     view.memory_peak_kib = *memory_peak_kib;

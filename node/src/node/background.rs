@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use crate::coordination::router::Router;
-use crate::coordination::{exclusions, hints, messages, upstream, usage, workflows};
+use crate::coordination::{exclusions, hints, homes, messages, upstream, usage, workflows};
 use crate::local_shards::maintenance::compaction;
 use crate::net::tls;
 use crate::open_files;
@@ -32,6 +32,8 @@ pub fn start_duties(tasks: &mut Supervisor, config: &Config, router: &Arc<Router
     tasks.restarting("kept payloads", router, crate::coordination::deletion::quota::run);
     tasks.restarting("shard health", router, crate::coordination::outlook::run);
     tasks.restarting("damaged bodies", router, crate::coordination::placement::bodies::run);
+    tasks.restarting("homes", router, homes::controller::run);
+    tasks.restarting("claims of keys", router, homes::release_claims);
     tasks.restarting("exclusions", router, exclusions::run);
     tasks.restarting("past usage", router, usage::run);
 }

@@ -5,7 +5,6 @@ use crate::coordination::dispatch::{Dispatcher, Leases, WorkRequest};
 use crate::coordination::successors::locate;
 use crate::local_shards::calls::{Batch, MetaQueryCall};
 use crate::local_shards::calls::{FindWriters, ReadInput};
-use crate::local_shards::query::on_reactor;
 use crate::local_shards::query::{peek, pending_outputs};
 use crate::model::calls::{HeartbeatAnswer, HeartbeatCall};
 use crate::net::tls::Caller;
@@ -233,7 +232,7 @@ impl Node for ThisNode {
 
     async fn unsliced(&self) -> Vec<(TaskId, Unsliced)> {
         let shards = self.node_state().with_effects();
-        let asked = shards.map(|shard| on_reactor(&self.router.local, shard, |s| unsliced(s.machine)));
+        let asked = shards.map(|shard| peek(&self.router.local, shard, |s| unsliced(s.machine)));
         futures::future::join_all(asked).await.into_iter().flatten().flatten().collect()
     }
 
@@ -253,10 +252,8 @@ impl Node for ThisNode {
     }
 
     async fn unregistered(&self) -> Vec<Unregistered> {
-        let asked = self
-            .node_state()
-            .with_effects()
-            .map(|shard| on_reactor(&self.router.local, shard, |s| unregistered(s.machine)));
+        let asked =
+            self.node_state().with_effects().map(|shard| peek(&self.router.local, shard, |s| unregistered(s.machine)));
         futures::future::join_all(asked).await.into_iter().flatten().flatten().collect()
     }
 
@@ -267,7 +264,7 @@ impl Node for ThisNode {
 
     async fn undelivered(&self) -> Vec<Undelivered> {
         let (shards, now_ms) = (self.node_state().with_effects(), self.now_ms());
-        let asked = shards.map(|shard| on_reactor(&self.router.local, shard, move |s| undelivered(s.machine, now_ms)));
+        let asked = shards.map(|shard| peek(&self.router.local, shard, move |s| undelivered(s.machine, now_ms)));
         futures::future::join_all(asked).await.into_iter().flatten().flatten().collect()
     }
 

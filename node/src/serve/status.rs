@@ -20,6 +20,7 @@ pub fn status(fault: Fault, meta: &MetaView) -> Status {
         Code::Forbidden => GrpcCode::PermissionDenied,
         Code::Unauthenticated => GrpcCode::Unauthenticated,
         Code::Internal => GrpcCode::Internal,
+        Code::OutcomeUnknown => GrpcCode::Unknown,
     };
     let mut status = Status::new(grpc, fault.message);
     let metadata = status.metadata_mut();

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use moso_base::clock::day_of;
+use moso_queue::records::job::EndedJob;
 use moso_queue::records::retention::HistoryMark;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -151,6 +152,9 @@ impl Ends {
         let mut previous: Range<usize> = 0..0;
         // Empty records belong to jobs that are rerun.
         for (seq, time_ms, record) in ended.iter().filter(|(.., record)| !record.is_empty()) {
+            // The history writes no values, and only the records of jobs have them.
+            let shorter = if source == Source::Jobs { EndedJob::without_value(record) } else { None };
+            let record = shorter.as_ref().unwrap_or(record);
             let place = taken.bytes.len()..taken.bytes.len() + record.len();
             if place.end + taken.shared_bytes <= BYTES_MAX {
                 if taken.bytes[previous.clone()] == record[..] {

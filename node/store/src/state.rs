@@ -30,6 +30,7 @@ mod garbage;
 mod index;
 mod offline;
 mod packs;
+mod portion;
 mod rows;
 mod salvage;
 mod scan;
@@ -44,6 +45,7 @@ pub use damage::{damage_mark, is_marked_damaged};
 pub use expiry::Expiry;
 pub use index::{Found, IndexKey, LAST_KEY, Total};
 pub use packs::Direction;
+pub use portion::Portion;
 pub use series::Series;
 
 const HOT: &str = "hot";

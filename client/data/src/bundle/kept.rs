@@ -8,13 +8,15 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use moso_client::{Client, Code};
-use moso_proto::call::{VALUE_BYTES_MAX, VALUE_INLINE_BYTES_MAX};
+use moso_proto::call::VALUE_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fs, io};
 
+/// A larger archive is a file, because details are read with every view of their job.
+const INLINE_BYTES_MAX: usize = 3 << 10;
 const ADVICE: &str = "write results to {output} with --output, and temporary files to $TMPDIR";
 
 /// Where the archive of a job is.
@@ -34,7 +36,7 @@ impl Kept {
     /// # Errors
     /// [`Error::Refused`] if it does not fit into the owner's quota.
     pub async fn store(client: &Client, job: u64, attempt: u32, archive: Bytes) -> Result<Kept> {
-        if archive.len() <= VALUE_INLINE_BYTES_MAX {
+        if archive.len() <= INLINE_BYTES_MAX {
             return Ok(Kept::Inline(BASE64_STANDARD.encode(archive)));
         }
         match client.put_result_file(job, attempt, archive).await {

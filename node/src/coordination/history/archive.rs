@@ -55,27 +55,29 @@ impl Unread {
         let last = |places: &Places| places.keys().rev().find(|(_, shard)| stores.contains_key(shard)).copied();
         let Some(place) = last(&self.begun).max(last(&self.places)) else { return Ok(None) };
         let seqs = self.begun.remove(&place).or_else(|| self.places.remove(&place)).unwrap_or_default();
+        let counted = |page: Page| (page.len() >= PAGE_JOBS, page);
         let page = match source {
-            Source::EarlierEnds => stores[&place.1].first_earlier_ends(place.0, seqs.clone(), PAGE_JOBS),
-            Source::Rests => stores[&place.1].first_ended_rests(place.0, seqs.clone(), PAGE_JOBS),
-            Source::Attempts => stores[&place.1].first_attempts(place.0, seqs.clone(), PAGE_JOBS),
+            Source::EarlierEnds => stores[&place.1].first_earlier_ends(place.0, seqs.clone(), PAGE_JOBS).map(counted),
+            Source::Rests => stores[&place.1].first_ended_rests(place.0, seqs.clone(), PAGE_JOBS).map(counted),
+            Source::Attempts => stores[&place.1].first_attempts(place.0, seqs.clone(), PAGE_JOBS).map(counted),
             Source::Jobs => page(&stores[&place.1], place.0, &seqs),
         };
         match &page {
-            Ok(page) if page.len() < PAGE_JOBS => {}
-            Ok(page) => drop(self.begun.insert(place, page[page.len() - 1].0 + 1..seqs.end)),
+            Ok((false, _)) => {}
+            Ok((true, page)) => drop(self.begun.insert(place, page[page.len() - 1].0 + 1..seqs.end)),
             Err(_) => drop(self.begun.insert(place, seqs)),
         }
-        Ok(Some((place.1, page?)))
+        Ok(Some((place.1, page?.1)))
     }
 }
 
-/// The records of the first [`PAGE_JOBS`] of these jobs.
-fn page(store: &StateStore, day: u16, seqs: &Range<u64>) -> Result<Page> {
+/// Whether more may follow, and the records of the first of these jobs.
+fn page(store: &StateStore, day: u16, seqs: &Range<u64>) -> Result<(bool, Page)> {
     // No job has the number 0: its task comes before it.
     let rows = store.scan_ended(EndedKind::Job, Some((day, seqs.start.saturating_sub(1))), PAGE_JOBS)?;
-    let rows = rows.into_iter().take_while(|(of, seq, _)| *of == day && *seq < seqs.end);
-    Ok(rows.map(|(_, seq, record)| (seq, record)).collect())
+    let is_wanted = |(of, seq, _): &(u16, u64, Bytes)| *of == day && *seq < seqs.end;
+    let has_more = rows.continues_after().is_some_and(is_wanted);
+    Ok((has_more, rows.into_iter().take_while(is_wanted).map(|(_, seq, record)| (seq, record)).collect()))
 }
 
 #[cfg(test)]

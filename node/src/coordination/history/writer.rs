@@ -490,7 +490,7 @@ mod tests {
         assert_eq!((writer.waiting(), node_state.ends().lag().is_zero()), (0, true));
         assert!(writer.catch_up_allowance.due_ms > 0);
 
-        let (_, seq, record) = stores[&1].scan_ended(EndedKind::Job, None, 1).unwrap().remove(0);
+        let (_, seq, record) = stores[&1].scan_ended(EndedKind::Job, None, 1).unwrap()[0].clone();
         node_state.ends().enable();
         node_state.ends().add(Source::Jobs, 1, &[(seq + 3, 0, record)]);
         let mut writer = round(writer);

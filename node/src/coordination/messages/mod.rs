@@ -10,7 +10,7 @@ use super::explain::why_waiting;
 use super::router::Router;
 use super::successors::{locate, read};
 use crate::local_shards::calls::ChangeNotices;
-use crate::local_shards::query::on_reactor;
+use crate::local_shards::query::peek;
 use crate::net::notification::{Notification, Undelivered};
 use crate::net::notifier::is_mail;
 use futures::StreamExt as _;
@@ -138,7 +138,7 @@ async fn poll(dispatcher: &Dispatcher, can_send: impl Fn(&str) -> bool) -> Vec<D
     let node_state = &router.node_state;
     let mut due = Vec::new();
     for shard in node_state.with_effects().collect::<Vec<_>>() {
-        let all = on_reactor(&router.local, shard, |s| s.machine.due_notices().cloned().collect::<Vec<_>>()).await;
+        let all = peek(&router.local, shard, |s| s.machine.due_notices().cloned().collect::<Vec<_>>()).await;
         let mut all = all.unwrap_or_default();
         all.iter_mut().for_each(|notices| notices.targets.retain(|target| can_send(&target.address)));
         all.retain(|notices| notices.due().next().is_some());

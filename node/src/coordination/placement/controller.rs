@@ -105,7 +105,7 @@ fn settled(node_state: &NodeState, table_version: u64) -> BTreeSet<u16> {
     statuses(node_state).iter().filter(|status| status.settled >= table_version).map(|status| status.shard).collect()
 }
 
-fn newest_statuses(node_state: &NodeState) -> BTreeMap<u16, ShardStatus> {
+pub fn newest_statuses(node_state: &NodeState) -> BTreeMap<u16, ShardStatus> {
     let mut all = statuses(node_state);
     all.sort_unstable_by_key(|status| status.applied);
     all.into_iter().map(|status| (status.shard, status)).collect()

@@ -1,4 +1,4 @@
-//! Routing of heartbeats. A worker's jobs are spread over many shards, so its heartbeat is split by node: the number of
+//! Routing of heartbeats. A worker's jobs may be in many shards, so its heartbeat is split by node: the number of
 //! calls does not grow with the number of shards.
 
 use super::{CALL_TIMEOUT, Router};

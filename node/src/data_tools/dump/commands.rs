@@ -4,6 +4,7 @@ use super::hex;
 use bytes::Bytes;
 use moso_queue::meta::MetaCommand;
 use moso_queue::records::command::{Command, JobResult, Submit, Target, read_entry};
+use moso_queue::records::home::HomeCommand;
 use moso_queue::records::schedule::{Change, Verdict};
 use serde_json::{Value, json};
 
@@ -58,6 +59,10 @@ fn shown(command: &Command) -> Value {
         }
         Command::Retention(change) => json!({ "retention": format!("{change:?}") }),
         Command::SubmitUnlessWaiting(submit) => json!({ "unless_waiting": submission(submit) }),
+        Command::SubmitAtHome(routed) => {
+            json!({ "at_home": submission(&routed.submit), "unless_waiting": routed.route.unless_waiting })
+        }
+        Command::Home(command) => json!({ "home": home_change(command) }),
         Command::Extend(extend) => json!({ "extend": extend.task, "jobs": extend.jobs, "from": extend.from }),
         Command::Plan { task, step } => json!({ "plan_of": task, "step": format!("{step:?}") }),
         Command::Level(level) => json!({ "level": level }),
@@ -78,6 +83,19 @@ fn shown(command: &Command) -> Value {
 }
 
 /// Leaves out bodies, as for submissions.
+/// Leaves out unique keys, which are as private as bodies.
+fn home_change(command: &HomeCommand) -> String {
+    match command {
+        HomeCommand::Import { epoch, claims } => format!("Import {} claims in epoch {epoch}", claims.len()),
+        HomeCommand::Claim { shard, round, keys, .. } => {
+            format!("Claim {} keys for shard {shard} in round {round}", keys.len())
+        }
+        HomeCommand::Release { shard, points, .. } => format!("Release {} claims of shard {shard}", points.len()),
+        HomeCommand::Ask { round, .. } => format!("Ask in round {round}"),
+        other => format!("{other:?}"),
+    }
+}
+
 fn schedule_change(change: &Change) -> Value {
     match change {
         Change::Put(new) => json!({ "cron": new.cron, "time_zone": new.time_zone, "task_bytes": new.template.len() }),

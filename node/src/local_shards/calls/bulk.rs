@@ -5,7 +5,6 @@ use moso_queue::leader::control::Tally;
 use moso_queue::leader::control::batch::Charges;
 use moso_queue::leader::retry::RetryCall;
 use moso_queue::leader::select::{Caller, Filter};
-use moso_queue::records::origin::UniqueKey;
 use moso_store::state::IndexKey;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,12 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Reads the shard's time. No job has ended or changed later.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GetTime {}
-
-/// Finds the live task that has a unique key, and returns its number and how many jobs it has.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct FindByKey {
-    pub key: UniqueKey,
-}
 
 /// Groups the failed jobs below this key.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -36,6 +36,10 @@ pub struct GetOffers {
     pub queue: u32,
 }
 
+/// Asks for a node's load since the last such call.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct GetLoad {}
+
 /// Lists a node's workers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ListWorkers {

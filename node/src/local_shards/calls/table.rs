@@ -4,6 +4,7 @@ use super::{blobs::*, bulk::*, commands::*, jobs::*, lists::*, nodes::*, schedul
 use crate::local_shards::snapshot;
 use crate::model::calls::{HeartbeatAnswer, HeartbeatBatch, HeartbeatCall};
 use crate::model::rpc::{Call, Codec, named, protobuf, raw};
+use crate::shared_state::load::LoadReport;
 use crate::shared_state::offers::Workers;
 use crate::shared_state::registry::{StopCall, Stopped, WorkerPage};
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use moso_queue::leader::select::{RightfulTargets, Startable, Targets};
 use moso_queue::meta::Object;
 use moso_queue::records::blob::Blob;
 use moso_queue::records::command::Reply;
+use moso_queue::records::home::{HomeFacts, HomeQuery};
 use moso_queue::records::notice::Notices;
 use moso_queue::records::remake::Remade;
 use moso_queue::records::schedule::Schedule;
@@ -87,6 +89,7 @@ calls! {
     47: HeartbeatBatch => Vec<Option<HeartbeatAnswer>>;
     48: ProposeAll => Vec<Result<Reply, Fault>>;
     49: GetBody => BodyCopy;
+    50: GetLoad => LoadReport;
 
     64 Read: MetaQueryCall => Vec<Object>;
     65 Read: GetJob => v1::JobView as protobuf;
@@ -124,7 +127,7 @@ calls! {
     98 Read: FindDownstream => Vec<u64>;
     99 Read: FindBackingOff => Targets;
     100 Read: GetTime => u64;
-    101 Read: FindByKey => Option<(u64, u32)>;
+    101 Read: HomeQuery => HomeFacts;
     103 Read: GroupFailures => CountedFailures;
     104 Read: FindCandidates => Candidates;
     105 Read: FindNeeded => BTreeSet<u64>;

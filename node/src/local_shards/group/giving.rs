@@ -36,7 +36,11 @@ impl Group<JobShard> {
             return None;
         }
         let seq = self.raft.core_ref().next_job()?;
-        let Ok(Command::Submit(mut submit)) = Command::decode(submission.clone()) else { return None };
+        let mut submit = match Command::decode(submission.clone()) {
+            Ok(Command::Submit(submit)) => *submit,
+            Ok(Command::SubmitAtHome(routed)) => routed.submit,
+            _ => return None,
+        };
         self.raft.core_ref().state().note_body_type(&mut submit);
         let (class, count) = (common_class(&submit)?, submit.jobs.len());
         let at_once = submit.plan.is_none() && submit.max_running == 0 && submit.not_before_ms <= cx.clock.wall_ms();

@@ -280,6 +280,7 @@ impl Group<JobShard> {
         ready.keys().for_each(|&queue| drop(node_state.dispatch.busy().get_or_insert(queue)));
         slot.ready.store(Arc::new(ready));
         slot.has_effects.store(leads && machine.has_effects_due(), Ordering::Relaxed);
+        slot.has_claims.store(leads && machine.claims() > 0, Ordering::Relaxed);
         slot.schedules_wake_ms.store(schedules::wake_ms(machine), Ordering::Relaxed);
         slot.pending.store(self.core().has_pending(), Ordering::Relaxed);
     }
@@ -352,18 +353,14 @@ impl Group<JobShard> {
         // A replaced leader could still apply an end after which the caller has retried the job.
         if self.core().sure(now_ms) {
             let machine = self.raft.core_ref().state();
-            for (seq, caller) in callers.into_iter().filter(|(seq, _)| machine.is_live(*seq)) {
-                self.kind.awaiting.add(seq, caller);
-            }
-            self.raft.core().report_ends(true);
+            self.kind.awaiting.add(callers, |seq| machine.is_live(seq));
         }
     }
 
     fn answer_awaiting(&mut self, events: &mut Events) {
         let (machine, count) = (self.raft.core_ref().state(), events.outcomes.iter().map(|it| u64::from(it.2)).sum());
-        self.kind.awaiting.ended(count, &events.ends, |seq| machine.is_live(seq));
-        events.ends.clear();
-        self.raft.core().report_ends(!self.kind.awaiting.is_empty());
+        self.kind.awaiting.ended(count, events.ends.drain(..), |seq| machine.is_live(seq));
+        self.kind.awaiting.note_round(machine.rounds());
     }
 
     fn collect(&mut self, call: &QuotaCall, now_ms: u64) -> Option<ShardQuota> {
@@ -454,6 +451,7 @@ impl Group<JobShard> {
             ready,
             leased: jobs.classes().iter().map(|(_, class)| class.leased()).sum(),
             ended: jobs.ended_jobs(),
+            classes: jobs.classes().count() as u32,
             job_bytes: self.core().memory_bytes() as u64,
         }
     }

@@ -13,7 +13,6 @@ use moso_queue::records::effect::Change;
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::EndedJob;
 use moso_queue::records::task::Task;
-use moso_store::keys::EndedKind;
 use moso_store::state::StateStore;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -31,26 +30,11 @@ pub(super) struct Archive {
 }
 
 impl Archive {
-    pub fn job(&self, seq: u64) -> Result<Option<v1::JobView>, Fault> {
-        let found = self.store.ended(EndedKind::Job, seq, ALL_DAYS).map_err(error::Error::into_fault)?;
-        let Some((_, bytes)) = found else { return Ok(None) };
-        let ended = EndedJob::decode(seq, bytes).map_err(damaged)?;
-        Ok(Some(views::ended_job(self.shard, &ended, &self.meta)))
-    }
-
-    /// The ended task of a job.
-    pub fn task_of(&self, seq: u64) -> Result<Option<EndedTask>, Fault> {
-        let found = self.store.ended_task_before(seq, ALL_DAYS).map_err(error::Error::into_fault)?;
-        let ended = found.map(|(task, bytes)| EndedTask::decode(task, bytes).map_err(damaged)).transpose()?;
-        Ok(ended.filter(|ended| ended.parts().any(|(step, _)| step.position(seq).is_some())))
-    }
-
     /// A job of an ended array that never got its own record. Its task says how it ended.
-    pub fn unmade(&self, seq: u64) -> Result<Option<v1::JobView>, Fault> {
-        let Some(ended) = self.task_of(seq)? else { return Ok(None) };
+    pub fn unmade(&self, ended: &EndedTask, seq: u64) -> Option<v1::JobView> {
         let has_ended = |step: &Task| step.position(seq).is_some_and(|position| step.rest_end_of(position).is_some());
         let step = ended.parts().find(|(step, _)| has_ended(step));
-        Ok(step.map(|(step, key)| views::unmade_job(self.shard, (ended.task.seq, step), key, seq, &self.meta)))
+        step.map(|(step, key)| views::unmade_job(self.shard, (ended.task.seq, step), key, seq, &self.meta))
     }
 
     pub fn add_log(&self, view: &mut v1::JobView, seq: u64, unwritten: &[Change]) -> Result<(), Fault> {

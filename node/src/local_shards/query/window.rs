@@ -42,7 +42,7 @@ pub(super) struct Window {
     /// The plain task or step, and its class.
     pub step: (Task, ClassKeyRef),
     pub positions: Range<u32>,
-    /// Records of ended jobs, by position.
+    /// [Shortened](EndedJob::shortened) records of ended jobs, by position.
     pub records: BTreeMap<u32, Bytes>,
     /// Positions of jobs that neither live nor ever had a record.
     pub unmade: Vec<u32>,
@@ -124,7 +124,7 @@ impl Live {
         let positions = if wanted(step) { positions(step, from) } else { step.jobs..step.jobs };
         let seq = |position: u32| step.first() + u64::from(position);
         let records =
-            self.store.ended_within(seq(positions.start)..seq(positions.end), days).map_err(Error::into_fault)?;
+            self.store.shortened_within(seq(positions.start)..seq(positions.end), days).map_err(Error::into_fault)?;
         let records: BTreeMap<u32, Bytes> =
             records.into_iter().map(|(job, record)| ((job - step.first()) as u32, record)).collect();
         let has_none = |at: &u32| !records.contains_key(at) && !self.jobs.contains(&seq(*at));

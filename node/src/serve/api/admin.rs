@@ -8,6 +8,7 @@ use crate::local_shards::calls::{ListWorkers, MetaQueryCall};
 use crate::serve::identity::Guard;
 use crate::serve::status::{invalid, status};
 use crate::shared_state::registry::{Member, WorkerPage};
+use moso_proto::homes::Homes;
 use moso_proto::object::user::fields_of;
 use moso_proto::object::{Queue, kind};
 use moso_proto::v1::{self, admin_server::Admin};
@@ -68,6 +69,11 @@ impl AdminApi {
         // The cluster changes the table too, and such a change must not be overwritten unseen.
         if kind == kind::SHARDS && expected_version.is_none() {
             return Err(invalid("a change to the shard table must specify the version that it replaces"));
+        }
+        if kind == kind::HOMES && serde_json::from_str::<Homes>(&json).is_ok_and(|homes| homes.handover.is_none()) {
+            return Err(invalid(
+                "a new table of homes must begin a move, because only the cluster can tell that one is complete",
+            ));
         }
         if kind == kind::SETTING && name == setting::FEATURE_LEVEL.name {
             return Err(invalid("cannot change this setting: the feature level follows from the version of the nodes"));

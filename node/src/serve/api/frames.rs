@@ -1,7 +1,6 @@
 //! Converts results from workers, and builds the frames that go back to them.
 
 use crate::model::hints::WorkerSignal;
-use crate::model::job_output::JobOutput;
 use crate::serve::status::invalid;
 use crate::shared_state::Counters;
 use crate::shared_state::sessions::Push;
@@ -11,7 +10,7 @@ use moso_proto::{Code, JobId, v1};
 use moso_queue::Fault;
 use moso_queue::base::limits::TEXT_BYTES_MAX;
 use moso_queue::records::command::{JobResult, Outcome, Reply, ResultStatus};
-use moso_queue::records::job::{Report, Used, WorkDone};
+use moso_queue::records::job::{Report, Used, Value, WorkDone};
 use moso_queue::records::plan::Then;
 use std::collections::BTreeMap;
 
@@ -20,7 +19,8 @@ pub fn split(mut results: Vec<(u16, JobResult)>) -> Vec<(u16, Vec<JobResult>)> {
     let size = |r: &JobResult| {
         let report = r.report.as_ref();
         64 + report.map_or(0, |r| {
-            r.output.len() + r.details.len() + r.errors.iter().map(|(a, _, b)| a.len() + b.len() + 8).sum::<usize>()
+            let errors: usize = r.errors.iter().map(|(a, _, b)| a.len() + b.len() + 8).sum();
+            r.output.len() + r.details.len() + r.value.as_ref().map_or(0, Value::bytes) + errors
         })
     };
     results.sort_by_key(|(shard, _)| *shard);
@@ -137,7 +137,6 @@ pub fn read(result: v1::JobResult) -> Result<JobResult, Fault> {
         (Ok(v1::Outcome::Cancelled), _) => Outcome::Cancelled,
         _ => return Err(invalid("the outcome must be finished, failed, released or cancelled")),
     };
-    let output = JobOutput { printed: result.output, value: result.value }.encode();
     let report = Report {
         exit_code: result.exit_code,
         errors: result
@@ -148,7 +147,8 @@ pub fn read(result: v1::JobResult) -> Result<JobResult, Fault> {
                 (moso_queue::base::codec::cut(&e.source, 64).into(), e.code, text.into())
             })
             .collect(),
-        output,
+        value: Value::new(result.value, &result.output),
+        output: result.output,
         cpu_ms: result.cpu_ms,
         memory_peak_kib: result.memory_peak_kib,
         disk_peak_kib: result.disk_peak_kib,

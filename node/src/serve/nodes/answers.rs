@@ -3,8 +3,8 @@
 use super::Calls;
 use crate::local_shards::calls::GetBody;
 use crate::local_shards::calls::{
-    GetNodes, GetOffers, KnownNodes, ListWorkers, MetaQueryCall, Propose, ProposeAll, ProposeMeta, ProposeResult,
-    Receive, SnapshotChunk,
+    GetLoad, GetNodes, GetOffers, KnownNodes, ListWorkers, MetaQueryCall, Propose, ProposeAll, ProposeMeta,
+    ProposeResult, Receive, SnapshotChunk,
 };
 use crate::local_shards::local::HEARTBEAT_PATIENCE;
 use crate::local_shards::query::ShardCall;
@@ -110,6 +110,12 @@ impl Answer for MetaQueryCall {
 impl Answer for GetOffers {
     async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
         Ok(node.local.node_state.workers(self.queue))
+    }
+}
+
+impl Answer for GetLoad {
+    async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
+        Ok(node.local.node_state.load.report(node.local.node_state.clock.mono_us()))
     }
 }
 

@@ -1,12 +1,13 @@
 //! The status log and the archive, whose records are stored by day, and deleted by whole days.
 
 use super::packs::Direction;
-use super::{HIST, StateStore};
+use super::{HIST, Portion, StateStore};
 use crate::keys::{self, EndedKind};
 use crate::rocks::rows;
 use bytes::Bytes;
 use moso_base::clock::day_of;
 use moso_base::error::{Error, Result};
+use moso_queue::records::job::EndedJob;
 use moso_queue::records::rows as keyed;
 use rocksdb::{ReadOptions, WriteBatch};
 use std::ops::{Range, RangeInclusive};
@@ -61,33 +62,50 @@ impl StateStore {
         Ok(self.keyed(&key)?.map(|record| (0, record)))
     }
 
-    /// Numbers and records of the ended jobs among these, which belong to one task.
+    /// Numbers and records of the ended jobs among these, which belong to one task. They must be few, because each
+    /// record may have 330 KiB.
     pub fn ended_among(&self, jobs: Range<u64>) -> Result<Vec<(u64, Bytes)>> {
-        self.ended_within(jobs, 0..=u16::MAX)
+        self.ended_within(jobs, 0..=u16::MAX, std::convert::identity)
     }
 
-    /// The same for jobs that are known to have ended on these days.
-    pub fn ended_within(&self, jobs: Range<u64>, days: RangeInclusive<u16>) -> Result<Vec<(u64, Bytes)>> {
-        let rows = self.first_keyed(keyed::ended_job(jobs.start)..keyed::ended_job(jobs.end), usize::MAX)?;
-        if !rows.is_empty() {
-            return Ok(rows.into_iter().map(|(key, record)| (keyed::last_number(&key), record)).collect());
-        }
+    /// The same for many jobs, which are known to have ended on these days. The records are
+    /// [shortened](EndedJob::shortened).
+    pub fn shortened_within(&self, jobs: Range<u64>, days: RangeInclusive<u16>) -> Result<Vec<(u64, Bytes)>> {
+        self.ended_within(jobs, days, EndedJob::shortened)
+    }
+
+    fn ended_within(
+        &self,
+        jobs: Range<u64>,
+        days: RangeInclusive<u16>,
+        kept_of: impl Fn(Bytes) -> Bytes,
+    ) -> Result<Vec<(u64, Bytes)>> {
         let mut found = Vec::new();
+        self.visit_keyed(keyed::ended_job(jobs.start)..keyed::ended_job(jobs.end), false, |key, record| {
+            found.push((keyed::last_number(key), kept_of(Bytes::copy_from_slice(record))));
+            true
+        })?;
+        if !found.is_empty() {
+            return Ok(found);
+        }
         for day in self.stored_days(days)? {
-            found.extend(self.of_day((day, EndedKind::Job), jobs.clone(), Direction::Up, usize::MAX)?);
+            self.visit_day((day, EndedKind::Job), jobs.clone(), Direction::Up, |seq, record| {
+                found.push((seq, kept_of(Bytes::copy_from_slice(record))));
+                true
+            })?;
         }
         Ok(found)
     }
 
     /// Day, number and record of ended jobs or tasks, in this order, after the position `after`. At most `limit` and
     /// [`moso_base::limits::ROWS_READ_MAX`].
-    pub fn scan_ended(&self, kind: EndedKind, after: Option<(u16, u64)>, limit: usize) -> Result<Vec<EndedRow>> {
+    pub fn scan_ended(&self, kind: EndedKind, after: Option<(u16, u64)>, limit: usize) -> Result<Portion<EndedRow>> {
         let (day, seq) = after.map_or((0, 0), |(day, seq)| (day, seq.saturating_add(1)));
         self.read_ended(kind, (day, seq), limit, Direction::Up)
     }
 
     /// Like [`scan_ended`](Self::scan_ended), but backwards from the last day, before the position `before`.
-    pub fn newest_ended(&self, kind: EndedKind, before: Option<(u16, u64)>, limit: usize) -> Result<Vec<EndedRow>> {
+    pub fn newest_ended(&self, kind: EndedKind, before: Option<(u16, u64)>, limit: usize) -> Result<Portion<EndedRow>> {
         self.read_ended(kind, before.unwrap_or((u16::MAX, u64::MAX)), limit, Direction::Down)
     }
 
@@ -98,19 +116,20 @@ impl StateStore {
         (first, seq): (u16, u64),
         limit: usize,
         direction: Direction,
-    ) -> Result<Vec<EndedRow>> {
+    ) -> Result<Portion<EndedRow>> {
         let (days, seqs) = match direction {
             Direction::Up => (first..=u16::MAX, seq..u64::MAX),
             Direction::Down => (0..=first, 0..seq),
         };
-        let mut found = Vec::new();
+        let mut found = Portion::new(limit);
         for day in self.archived_days(days, direction)? {
-            let seqs = if day == first { seqs.clone() } else { 0..u64::MAX };
-            let records = self.of_day((day, kind), seqs, direction, rows(limit) - found.len())?;
-            found.extend(records.into_iter().map(|(seq, record)| (day, seq, record)));
-            if found.len() == rows(limit) {
+            if found.is_full() {
                 break;
             }
+            let seqs = if day == first { seqs.clone() } else { 0..u64::MAX };
+            self.visit_day((day, kind), seqs, direction, |seq, record| {
+                found.push((day, seq, Bytes::copy_from_slice(record)), record.len())
+            })?;
         }
         Ok(found)
     }

@@ -34,11 +34,12 @@ impl StateStore {
     }
 
     /// The attempts of the first of these jobs: `limit` records if there are so many, and the rest of the last job's.
+    /// They are [shortened](Attempt::shortened).
     pub fn first_attempts(&self, day: u16, jobs: Range<u64>, limit: usize) -> Result<Vec<(u64, Bytes)>> {
         self.first_runs(keys::ATTEMPTS, day, jobs, limit)
     }
 
-    /// The same for their earlier ends.
+    /// The same for their earlier ends, which a retry has shortened already.
     pub fn first_earlier_ends(&self, day: u16, jobs: Range<u64>, limit: usize) -> Result<Vec<(u64, Bytes)>> {
         self.first_runs(keys::EARLIER_ENDS, day, jobs, limit)
     }
@@ -65,7 +66,9 @@ impl StateStore {
         let mut found: Vec<(u64, Bytes)> = Vec::new();
         self.runs(under, day, jobs, |seq, record| {
             let goes_on = found.len() < limit || found.last().is_some_and(|(last, _)| *last == seq);
-            found.extend(goes_on.then_some((seq, record)));
+            found.extend(
+                goes_on.then(|| (seq, if under == keys::ATTEMPTS { Attempt::shortened(record) } else { record })),
+            );
             goes_on
         })?;
         Ok(found)

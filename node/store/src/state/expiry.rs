@@ -3,6 +3,7 @@
 //! A day is first *thinned* to what the unsuccessful jobs need, and is dropped some weeks later. Both steps write only
 //! the rows that stay.
 
+use super::portion::PORTION_BYTES;
 use super::{ARCH, HIST, HOT, StateStore};
 use crate::keys::{self, EndedKind};
 use crate::rocks::write_error;
@@ -180,7 +181,7 @@ impl StateStore {
         while from < end {
             // No commit may delete one of these rows between its read and its write.
             let known = self.known.lock();
-            let (mut kept, mut to, mut has_others) = (Vec::new(), end.clone(), false);
+            let (mut kept, mut to, mut has_others, mut bytes) = (Vec::new(), end.clone(), false, 0);
             let mut options = ReadOptions::default();
             options.fill_cache(false);
             let mut iter = self.iter(family, &from, &end, options);
@@ -191,6 +192,7 @@ impl StateStore {
                 let mut records = if family == ARCH { self.row(key, value)?.records } else { vec![(last, value)] };
                 let count = records.len();
                 records.retain(|(seq, _)| is_spared(spared, *seq));
+                bytes += records.iter().map(|(_, record)| record.len()).sum::<usize>();
                 if records.len() == count {
                     kept.push((key.to_vec(), value.to_vec()));
                 } else {
@@ -199,7 +201,10 @@ impl StateStore {
                 }
                 match first_from(spared, last) {
                     None => break,
-                    _ if examined == THINNED_AT_ONCE => to = [key, &[0]].concat(),
+                    _ if examined == THINNED_AT_ONCE || bytes >= PORTION_BYTES => {
+                        to = [key, &[0]].concat();
+                        break;
+                    }
                     Some(next) if next == last => iter.next(),
                     Some(next) => iter.seek(key_of(next)),
                 }

@@ -16,6 +16,7 @@ use crate::keys::{self, ENDED_KEY_BYTES, EndedKind};
 use bytes::Bytes;
 use moso_base::clock::day_of;
 use moso_base::error::{Error, Result};
+use moso_queue::records::job::EndedJob;
 use rocksdb::{ReadOptions, WriteBatch};
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -114,17 +115,33 @@ impl StateStore {
         Ok(if direction == Direction::Up { days } else { days.into_iter().rev().collect() })
     }
 
-    /// The first `limit` records of a day that have these numbers.
+    /// The first `limit` records of a day that have these numbers. That must be at least one, and only a few.
     pub(super) fn of_day(
         &self,
-        (day, kind): (u16, EndedKind),
+        part: (u16, EndedKind),
         seqs: Range<u64>,
         direction: Direction,
         limit: usize,
     ) -> Result<Vec<(u64, Bytes)>> {
+        let mut found = Vec::new();
+        self.visit_day(part, seqs, direction, |seq, record| {
+            found.push((seq, Bytes::copy_from_slice(record)));
+            found.len() < limit
+        })?;
+        Ok(found)
+    }
+
+    /// Calls `f` with the records of a day that have these numbers, until it returns `false`.
+    pub(super) fn visit_day(
+        &self,
+        (day, kind): (u16, EndedKind),
+        seqs: Range<u64>,
+        direction: Direction,
+        mut f: impl FnMut(u64, &[u8]) -> bool,
+    ) -> Result<()> {
         let key = |seq| keys::ended_key(day, kind, seq);
         let mut iter = self.iter(ARCH, &key(seqs.start), &key(u64::MAX), ReadOptions::default());
-        let (mut found, down) = (Vec::new(), direction == Direction::Down);
+        let down = direction == Direction::Down;
         iter.seek(key(if down { seqs.end } else { seqs.start }));
         if down && !iter.valid() && iter.status().is_ok() {
             iter.seek_to_last();
@@ -135,19 +152,18 @@ impl StateStore {
             if down {
                 records.reverse();
             }
-            let wanted = records.into_iter().filter(|(seq, _)| seqs.contains(seq)).take(limit - found.len());
-            found.extend(wanted.map(|(seq, record)| (seq, Bytes::copy_from_slice(record))));
+            let goes_on = records.into_iter().filter(|(seq, _)| seqs.contains(seq)).all(|(seq, record)| f(seq, record));
             match direction {
-                _ if beyond || found.len() == limit => break,
+                _ if beyond || !goes_on => break,
                 Direction::Up => iter.next(),
                 Direction::Down => iter.prev(),
             }
         }
-        iter.status().map_err(|error| self.read_error("archive", seqs.start, error))?;
-        Ok(found)
+        iter.status().map_err(|error| self.read_error("archive", seqs.start, error))
     }
 
-    /// Replaces the packs that contain deleted records by a row for each of their other records. Returns the deleted ones.
+    /// Replaces the packs that contain deleted records by a row for each of their other records. Returns what the
+    /// indexes need of the deleted ones.
     pub(super) fn unpack(
         &self,
         deleted: &BTreeSet<ArchiveKey>,
@@ -169,7 +185,14 @@ impl StateStore {
             let Some((key, value)) = iter.item() else { break };
             let Row { day, kind, records } = self.row(key, value)?;
             let (gone, kept): (Vec<_>, _) = records.into_iter().partition(|row| deleted.contains(&(day, kind, row.0)));
-            old.extend(gone.iter().map(|(seq, record)| ((day, kind, *seq), Bytes::copy_from_slice(record))));
+            for &(seq, record) in &gone {
+                let needed = match kind {
+                    EndedKind::Job if EndedJob::is_success(record) => continue,
+                    EndedKind::Job => EndedJob::shortened(Bytes::copy_from_slice(record)),
+                    EndedKind::Task => Bytes::copy_from_slice(record),
+                };
+                old.insert((day, kind, seq), needed);
+            }
             if !gone.is_empty() && key.len() > ENDED_KEY_BYTES {
                 writes.delete_cf(archive, key);
                 kept.iter().for_each(|(seq, record)| writes.put_cf(archive, keys::ended_key(day, kind, *seq), record));
@@ -192,5 +215,20 @@ mod tests {
         assert_eq!((day, kind, records), (9, EndedKind::Task, vec![(5, &b"ab"[..]), (7, b"c")]));
         assert!((0..pack.len()).all(|length| Row::decode(key, &pack[..length]).is_none()));
         assert!(Row::decode(key, &pack.repeat(2)).is_none(), "numbers ascend");
+    }
+
+    #[test]
+    fn a_large_record_is_in_no_pack() {
+        let (dir, shared) = (tempfile::tempdir().unwrap(), crate::SharedRocks::new(&Default::default()).unwrap());
+        let store = StateStore::open(dir.path(), 1, &shared).unwrap();
+        let sizes = [100, 100, 64 << 10, 64 << 10, 100, 6_000, 6_000, 6_000, 100, 64 << 10];
+        let jobs: Vec<Ended> = (1..).zip(sizes).map(|(seq, bytes)| (seq, 0, vec![1; bytes].into())).collect();
+        let (mut batch, mut counts) = (store.writer(), Vec::new());
+        batch.put_packed(&jobs, &[]);
+        store.commit(batch, Default::default(), Some(&Default::default())).unwrap();
+        let read =
+            store.walk(ARCH, "row", |key, value| store.row(key, value).map(|row| counts.push(row.records.len())));
+        assert!(read.is_ok());
+        assert_eq!(counts, [2, 1, 1, 3, 2, 1]);
     }
 }

@@ -1,6 +1,6 @@
 //! The machine's [rows](moso_queue::records::rows). They share the column family of the bodies, whose keys all begin with 0.
 
-use super::{BODY, StateBatch, StateStore};
+use super::{BODY, Portion, StateBatch, StateStore};
 use crate::keys;
 use bytes::Bytes;
 use moso_base::error::Result;
@@ -29,26 +29,53 @@ impl StateStore {
         self.read_keyed(keys, limit, true)
     }
 
-    pub(super) fn read_keyed(&self, keys: Range<Vec<u8>>, limit: usize, backwards: bool) -> Result<Vec<KeyedRow>> {
-        if keys.is_empty() || limit == 0 {
-            return Ok(Vec::new());
+    /// Like [`first_keyed`](Self::first_keyed), for rows that may be large.
+    pub fn scan_keyed(&self, keys: Range<Vec<u8>>, limit: usize) -> Result<Portion<KeyedRow>> {
+        let mut found = Portion::new(limit);
+        if !found.is_full() {
+            self.visit_keyed(keys, false, |key, row| {
+                found.push((key.to_vec(), Bytes::copy_from_slice(row)), row.len())
+            })?;
         }
-        let (mut iter, mut found) = (self.iter(BODY, &keys.start, &keys.end, ReadOptions::default()), Vec::new());
+        Ok(found)
+    }
+
+    pub(super) fn read_keyed(&self, keys: Range<Vec<u8>>, limit: usize, backwards: bool) -> Result<Vec<KeyedRow>> {
+        let mut found = Vec::new();
+        if limit > 0 {
+            self.visit_keyed(keys, backwards, |key, value| {
+                found.push((key.to_vec(), Bytes::copy_from_slice(value)));
+                found.len() < limit
+            })?;
+        }
+        Ok(found)
+    }
+
+    /// Calls `f` with the key and value of these rows, until it returns `false`.
+    pub(super) fn visit_keyed(
+        &self,
+        keys: Range<Vec<u8>>,
+        backwards: bool,
+        mut f: impl FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<()> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let mut iter = self.iter(BODY, &keys.start, &keys.end, ReadOptions::default());
         if backwards {
             iter.seek_to_last()
         } else {
             iter.seek_to_first()
         }
         while let Some((key, value)) = iter.item() {
-            found.push((key.to_vec(), Bytes::copy_from_slice(value)));
+            let goes_on = f(key, value);
             match backwards {
-                _ if found.len() == limit => break,
+                _ if !goes_on => break,
                 true => iter.prev(),
                 false => iter.next(),
             }
         }
-        iter.status().map_err(|error| self.read_error("row", 0, error))?;
-        Ok(found)
+        iter.status().map_err(|error| self.read_error("row", 0, error))
     }
 }
 

@@ -86,7 +86,7 @@ fn indexed(store: &StateStore, call: &RetryCall, singles: bool, below: IndexKey)
 
 fn archived(store: &StateStore, call: &RetryCall, after: Option<(u16, u64)>) -> Result<Candidates, Fault> {
     let records = store.scan_ended(EndedKind::Task, after, STEP_RECORDS).map_err(Error::into_fault)?;
-    let next = records.get(STEP_RECORDS - 1).map(|(day, seq, _)| Search::Archive(Some((*day, *seq))));
+    let next = records.continues_after().map(|(day, seq, _)| Search::Archive(Some((*day, *seq))));
     let mut tasks = Vec::new();
     for (day, task, record) in records {
         if may_select(call, &EndedTask::decode(task, record).map_err(damaged)?) {
@@ -98,8 +98,8 @@ fn archived(store: &StateStore, call: &RetryCall, after: Option<(u16, u64)>) -> 
 
 fn old_workflows(store: &StateStore, call: &RetryCall, from: u64) -> Result<Candidates, Fault> {
     let keys = rows::ended_workflow(from)..rows::ended_workflow(u64::MAX);
-    let records = store.first_keyed(keys, STEP_RECORDS).map_err(Error::into_fault)?;
-    let next = records.get(STEP_RECORDS - 1).map(|(key, _)| Search::OldWorkflows(rows::last_number(key) + 1));
+    let records = store.scan_keyed(keys, STEP_RECORDS).map_err(Error::into_fault)?;
+    let next = records.continues_after().map(|(key, _)| Search::OldWorkflows(rows::last_number(key) + 1));
     let mut tasks = Vec::new();
     for (key, record) in records {
         let task = rows::last_number(&key);

@@ -6,7 +6,6 @@ use crate::local_shards::calls::{DeleteTasks, Deleted, FindNeeded};
 use crate::local_shards::local::{QUERY_TIMEOUT, in_time};
 use crate::local_shards::query::window::{self, Live};
 use crate::local_shards::query::{ShardCall, ShardQuery, on_disk, peek};
-use crate::model::job_output::JobOutput;
 use crate::shared_state::request::{JobRequest, Request};
 use moso_base::error::Error;
 use moso_proto::ShardId;
@@ -47,11 +46,8 @@ impl ShardCall for DeleteTasks {
         if let Some(command) = batch.take_command() {
             local.command(shard, command.to_bytes().into()).await?;
         }
-        let values = batch
-            .outputs
-            .iter()
-            .filter_map(|(task, output)| Some((ShardId(shard).id(*task), JobOutput::decode(output).value?.file)));
-        Ok(Deleted { values: values.filter(|(_, file)| !file.is_empty()).collect(), tally: batch.tally, ..reply })
+        let values = batch.value_files.into_iter().map(|(task, file)| (ShardId(shard).id(task), file));
+        Ok(Deleted { values: values.collect(), tally: batch.tally, ..reply })
     }
 }
 

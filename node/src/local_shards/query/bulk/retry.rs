@@ -2,7 +2,7 @@
 
 use super::STEP_TIME;
 use crate::local_shards::calls::{Retried, RetryTasks};
-use crate::local_shards::query::{ShardCall, ShardQuery, on_disk, window};
+use crate::local_shards::query::{ShardCall, ShardQuery, homes, on_disk, window};
 use moso_proto::{Code, ShardId};
 use moso_queue::leader::control::batch::RetryBatch;
 use moso_queue::{Fault, Reply};
@@ -34,6 +34,8 @@ impl ShardCall for RetryTasks {
         if !self.is_charged && !batch.charges.is_empty() {
             return Ok(Retried { charges: batch.charges, ..reply });
         }
+        let (round, keys) = batch.keys();
+        batch.skip_taken(&homes::claim_keys(local, shard, round, keys).await?);
         let Some(command) = batch.take_command() else { return Ok(Retried { tally: batch.finish(&[]), ..reply }) };
         local.admit_work(shard)?;
         metrics::counter!("moso_retry_commands_total").increment(1);

@@ -1,7 +1,7 @@
 //! Finds the jobs for an action, and tries an action without carrying it out.
 
 use crate::local_shards::calls::{FindBackingOff, FindPermitted, FindStartable, FindTargets, WouldAct};
-use crate::local_shards::query::{ShardCall, ShardQuery, on_reactor, wrong_command};
+use crate::local_shards::query::{ShardCall, ShardQuery, peek, wrong_command};
 use moso_queue::Fault;
 use moso_queue::leader::select::{RightfulTargets, Startable, Targets, targets};
 use moso_queue::records::command::{Command, Reply};
@@ -9,30 +9,28 @@ use moso_queue::records::command::{Command, Reply};
 impl ShardCall for FindTargets {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Targets, Fault> {
         let FindTargets { filter, from, limit } = self;
-        on_reactor(asked.local, asked.shard, move |s| targets::find(s.machine, &filter, from, limit, &mut |_| true))
-            .await
+        peek(asked.local, asked.shard, move |s| targets::find(s.machine, &filter, from, limit, &mut |_| true)).await
     }
 }
 
 impl ShardCall for FindBackingOff {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Targets, Fault> {
         let FindBackingOff { filter, from, limit } = self;
-        on_reactor(asked.local, asked.shard, move |s| targets::backing_off(s.machine, &filter, from, limit)).await
+        peek(asked.local, asked.shard, move |s| targets::backing_off(s.machine, &filter, from, limit)).await
     }
 }
 
 impl ShardCall for FindPermitted {
     async fn run(self, asked: ShardQuery<'_>) -> Result<RightfulTargets, Fault> {
         let FindPermitted { filter, right, from, limit } = self;
-        on_reactor(asked.local, asked.shard, move |s| right.targets(s.machine, &filter, from, limit)).await
+        peek(asked.local, asked.shard, move |s| right.targets(s.machine, &filter, from, limit)).await
     }
 }
 
 impl ShardCall for FindStartable {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Startable, Fault> {
         let FindStartable { filter, starter, from, limit } = self;
-        on_reactor(asked.local, asked.shard, move |s| starter.targets(s.machine, &asked.meta, &filter, from, limit))
-            .await
+        peek(asked.local, asked.shard, move |s| starter.targets(s.machine, &asked.meta, &filter, from, limit)).await
     }
 }
 
@@ -41,6 +39,6 @@ impl ShardCall for WouldAct {
         let Ok(Command::Act { action, targets, .. }) = Command::decode(self.command) else {
             return Err(wrong_command("a job action"));
         };
-        on_reactor(asked.local, asked.shard, move |s| s.machine.would_act(&action, &targets)).await
+        peek(asked.local, asked.shard, move |s| s.machine.would_act(&action, &targets)).await
     }
 }

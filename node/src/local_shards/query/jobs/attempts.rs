@@ -3,7 +3,7 @@
 use crate::local_shards::calls::{From, Page};
 use crate::local_shards::query::archive::Archive;
 use crate::local_shards::query::{STEP_BYTES, damaged};
-use crate::local_shards::query::{ShardQuery, on_disk};
+use crate::local_shards::query::{ShardQuery, on_disk, written};
 use crate::model::views::{self, attempts};
 use bytes::Bytes;
 use moso_base::clock::{Clock, day_of};
@@ -49,7 +49,7 @@ fn note_last_error(job: &mut v1::JobView) {
 }
 
 impl ShardQuery<'_> {
-    /// Adds their last errors to the jobs that await a retry. The store must have their attempts.
+    /// Adds their last errors to the jobs that await a retry.
     pub(in crate::local_shards::query) async fn with_last_errors(
         &self,
         mut page: Page<v1::JobView>,
@@ -58,6 +58,7 @@ impl ShardQuery<'_> {
             return Ok(page);
         }
         let archive = self.archive()?;
+        written(self.local, self.shard).await?;
         on_disk(move || {
             for job in page.items.iter_mut().filter(|job| may_await_retry(job)) {
                 archive.add_attempts(job, moso_proto::JobId(job.job_id).seq(), Vec::new())?;

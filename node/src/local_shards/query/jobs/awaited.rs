@@ -2,7 +2,6 @@
 
 use crate::local_shards::calls::Awaited;
 use crate::local_shards::query::{Archive, STEP_IDS, ShardCall, ShardQuery, damaged, on_disk, peek};
-use crate::model::job_output::JobOutput;
 use crate::model::views;
 use bytes::Bytes;
 use moso_base::error::Error;
@@ -22,8 +21,10 @@ const REST_MAX: Duration = Duration::from_millis(250);
 const REST_PART: u32 = 4;
 /// A reply ends once it exceeds this size, bytes.
 const REPLY_BYTES: usize = 256 << 10;
-/// Maximum number of records that are read at once. Each may have 4 KiB.
-const READ_JOBS: usize = 512;
+/// It also ends once its jobs' records exceed this size, because an output or a value keeps its whole record in memory.
+const HELD_BYTES: usize = 8 << 20;
+/// Maximum number of records that are read at once. With the largest values and details, they have 42 MiB.
+const READ_JOBS: usize = 128;
 
 type Records = std::collections::BTreeMap<u64, Bytes>;
 
@@ -101,7 +102,7 @@ impl ShardQuery<'_> {
 impl Archive {
     /// The ends of as many of these jobs as fit into a reply, and the jobs that have no record.
     fn ends(&self, jobs: &[u64], unwritten: &Records, asked: &Awaited) -> Result<(Vec<v1::JobEnd>, Vec<u64>), Fault> {
-        let (mut ends, mut missing, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let (mut ends, mut missing, mut bytes, mut held) = (Vec::new(), Vec::new(), 0, 0);
         for run in jobs.chunk_by(|a, b| a + 1 == *b).flat_map(|run| run.chunks(READ_JOBS)) {
             let records = match run.iter().all(|seq| unwritten.contains_key(seq)) {
                 true => Vec::new(),
@@ -115,12 +116,13 @@ impl Archive {
                     missing.push(seq);
                     continue;
                 };
+                held += record.len();
                 let ended = EndedJob::decode(seq, record).map_err(damaged)?;
                 asked.check(self.shard.id(seq), &ended.key.owner)?;
                 let end = job_end(self.shard, &ended, &self.meta);
                 bytes += end.encoded_len();
                 ends.push(end);
-                if bytes >= REPLY_BYTES {
+                if bytes >= REPLY_BYTES || held >= HELD_BYTES {
                     return Ok((ends, missing));
                 }
             }
@@ -131,7 +133,7 @@ impl Archive {
 
 /// How a job has ended, including what only its owner may see.
 pub fn job_end(shard: ShardId, ended: &EndedJob, meta: &MetaView) -> v1::JobEnd {
-    let JobOutput { printed, value } = JobOutput::decode(&ended.report.output);
+    let (printed, value) = ended.report.printed_and_returned();
     let (job_id, output) = (shard.id(ended.job.seq), if value.is_some() { Bytes::new() } else { printed });
     let end = v1::JobEnd { job_id, state: ended.job.state.to_string(), output, value, ..v1::JobEnd::default() };
     if ended.job.state == JobState::Finished {

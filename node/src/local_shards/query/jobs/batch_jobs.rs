@@ -3,6 +3,7 @@
 use crate::local_shards::calls::{FindByBatchJob, GetBatchWorkers, PutBatchRows, StoredWorker};
 use crate::local_shards::local::LocalShards;
 use crate::local_shards::query::archive::ALL_DAYS;
+use crate::local_shards::query::peeked::{Peeked, Wanted, peek_store};
 use crate::local_shards::query::{ShardCall, ShardQuery, damaged, kept_since_ms, on_disk, on_reactor, store_of};
 use bytes::Bytes;
 use moso_base::error::Error;
@@ -33,32 +34,34 @@ fn unreadable(error: prost::DecodeError) -> Fault {
     Fault::new(Code::Internal, format!("the record of a batch job is damaged: {error}"))
 }
 
-fn get(store: &StateStore, key: &Key) -> Result<Option<Bytes>, Fault> {
-    store.keyed(&key.bytes()).map_err(Error::into_fault)
-}
-
-/// The batch jobs of a job's attempts, in their order.
-pub fn of_job(store: &StateStore, job: u64) -> Result<Vec<v1::BatchJob>, Fault> {
-    let rows = store.first_keyed(batch::of_job(job), 3 * ATTEMPTS_MAX as usize).map_err(Error::into_fault)?;
-    let mut all = Vec::new();
-    // The keys of an attempt differ only in their last byte, the source.
-    for sources in rows.chunk_by(|(a, _), (b, _)| a[..a.len() - 1] == b[..b.len() - 1]) {
-        let mut merged = v1::BatchJob::default();
-        sources.iter().try_for_each(|(_, value)| merged.merge(value.clone())).map_err(unreadable)?;
-        all.push(merged);
+impl Peeked {
+    /// The batch jobs of a job's attempts, in their order.
+    pub fn batch_jobs(&self, job: u64) -> Result<Vec<v1::BatchJob>, Fault> {
+        let rows = self.first(batch::of_job(job), 3 * ATTEMPTS_MAX as usize)?;
+        let mut all = Vec::new();
+        // The keys of an attempt differ only in their last byte, the source.
+        for sources in rows.chunk_by(|(a, _), (b, _)| a[..a.len() - 1] == b[..b.len() - 1]) {
+            let mut merged = v1::BatchJob::default();
+            sources.iter().try_for_each(|(_, value)| merged.merge(value.clone())).map_err(unreadable)?;
+            all.push(merged);
+        }
+        Ok(all)
     }
-    Ok(all)
 }
 
-fn worker(store: &StateStore, name: String) -> Result<StoredWorker, Fault> {
-    let took = store.last_keyed(batch::taken_by(&name), BATCH_JOB_ATTEMPTS_MAX).map_err(Error::into_fault)?;
-    Ok((get(store, &Key::Worker(name.into()))?, took.iter().map(|(key, _)| batch::attempt_of(key)).collect()))
+fn report_key(worker: &str) -> Vec<u8> {
+    Key::Worker(worker.into()).bytes()
 }
 
-fn differences(store: &StateStore, rows: Vec<(Key, Bytes)>) -> Result<Change, Fault> {
+fn worker(peeked: &Peeked, name: &str) -> Result<StoredWorker, Fault> {
+    let took = peeked.last(batch::taken_by(name), BATCH_JOB_ATTEMPTS_MAX)?;
+    Ok((peeked.row(&report_key(name))?, took.iter().map(|(key, _)| batch::attempt_of(key)).collect()))
+}
+
+fn differences(peeked: &Peeked, rows: Vec<(Key, Bytes)>) -> Result<Change, Fault> {
     let mut change = Change::default();
     for (key, value) in rows {
-        match get(store, &key)? {
+        match peeked.row(&key.bytes())? {
             None => change.add.push((key, value)),
             Some(stored) if stored != value => change.replace.push((key, value)),
             Some(_) => {}
@@ -118,7 +121,8 @@ fn job_of(key: &Key) -> Option<JobId> {
 fn is_needed(store: &StateStore, row: &Checked, oldest_ms: u64) -> Result<bool, Fault> {
     match &row.key {
         Key::Worker(worker) | Key::Took { worker, .. } => {
-            let report = get(store, &Key::Worker(worker.clone()))?.map(decode_batch_job).transpose()?;
+            let report = store.keyed(&report_key(worker)).map_err(Error::into_fault)?;
+            let report = report.map(decode_batch_job).transpose()?;
             Ok(row.since_ms >= oldest_ms && report.is_some_and(|report| !report.has_ended()))
         }
         Key::Attempt { job, .. } | Key::Named { job, .. } | Key::LostOutput { job, .. } => {
@@ -129,13 +133,21 @@ fn is_needed(store: &StateStore, row: &Checked, oldest_ms: u64) -> Result<bool, 
 
 impl ShardCall for GetBatchWorkers {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Vec<StoredWorker>, Fault> {
-        asked.read_store(move |store| self.names.into_iter().map(|name| worker(store, name)).collect()).await
+        let wanted = Wanted {
+            ranges: self.names.iter().map(|name| batch::taken_by(name)).collect(),
+            ..Wanted::rows(self.names.iter().map(|name| report_key(name)))
+        };
+        peek_store(asked.local, asked.shard, wanted, move |peeked| {
+            self.names.iter().map(|name| worker(peeked, name)).collect()
+        })
+        .await
     }
 }
 
 impl ShardCall for PutBatchRows {
     async fn run(self, asked: ShardQuery<'_>) -> Result<(), Fault> {
-        let change = asked.read_store(move |store| differences(store, self.rows)).await?;
+        let wanted = Wanted::rows(self.rows.iter().map(|(key, _)| key.bytes()));
+        let change = peek_store(asked.local, asked.shard, wanted, move |peeked| differences(peeked, self.rows)).await?;
         propose(asked.local, asked.shard, change).await
     }
 }
@@ -143,7 +155,8 @@ impl ShardCall for PutBatchRows {
 impl ShardCall for FindByBatchJob {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Vec<u64>, Fault> {
         let (keys, limit) = (batch::jobs_named(&self.name), BATCH_JOB_ATTEMPTS_MAX + 1);
-        let rows = asked.read_store(move |store| store.first_keyed(keys, limit).map_err(Error::into_fault)).await?;
+        let wanted = Wanted::ranges([keys.clone()]);
+        let rows = peek_store(asked.local, asked.shard, wanted, move |peeked| peeked.first(keys, limit)).await?;
         Ok(rows.iter().map(|(key, _)| rows::last_number(key)).collect())
     }
 }

@@ -5,7 +5,7 @@ use super::of_task::Position;
 use super::pages::live_page;
 use crate::local_shards::calls::{From, Page};
 use crate::local_shards::query::archive::array_of;
-use crate::local_shards::query::{ShardQuery, on_reactor};
+use crate::local_shards::query::{ShardQuery, peek};
 use moso_proto::v1::JobView;
 use moso_queue::Fault;
 use moso_queue::leader::select::Filter;
@@ -26,7 +26,7 @@ impl ShardQuery<'_> {
         // A job that is retried between the reads of memory and disk is in neither, so a retry causes a second pass.
         for _ in 0..2 {
             let (of_task, meta) = (Filter { tasks: vec![task], ..filter.clone() }, self.meta.clone());
-            let live = on_reactor(self.local, self.shard, move |s| {
+            let live = peek(self.local, self.shard, move |s| {
                 let page = live_page(s.machine, &of_task, start, limit, &meta);
                 let next = match page.next {
                     Some(From::Live(seq)) => {
@@ -41,7 +41,7 @@ impl ShardQuery<'_> {
             let ended = self.ended_of_tasks(filter.clone(), Some(at), limit).await?;
             let next = if let Some(From::Ended(next)) = ended.next { next } else { None };
             reads.add(ended.items.into_iter().map(place), next);
-            if on_reactor(self.local, self.shard, |s| s.machine.rounds()).await? == rounds {
+            if peek(self.local, self.shard, |s| s.machine.rounds()).await? == rounds {
                 break;
             }
         }

@@ -3,7 +3,7 @@
 use super::pages::{ended_page, live_page, live_tasks};
 use crate::local_shards::calls::{From, List, Page, View};
 use crate::local_shards::query::archive::{Archive, MatchingView, for_list};
-use crate::local_shards::query::{ARCHIVE_STEP, STEP_IDS, ShardCall, ShardQuery, on_disk, on_reactor, written};
+use crate::local_shards::query::{ARCHIVE_STEP, STEP_IDS, ShardCall, ShardQuery, on_disk, peek, written};
 use moso_base::error;
 use moso_proto::{Code, v1};
 use moso_queue::leader::select::Filter;
@@ -54,7 +54,7 @@ impl ShardQuery<'_> {
             }
         };
         let (filter, limit, meta) = (list.filter.clone(), list.limit, self.meta.clone());
-        let page = on_reactor(self.local, self.shard, move |s| read(s.machine, &filter, start, limit, &meta)).await?;
+        let page = peek(self.local, self.shard, move |s| read(s.machine, &filter, start, limit, &meta)).await?;
         let with_ended = list.filter.wants_ended();
         if page.items.is_empty() && page.next.is_none() && with_ended {
             return Ok(None);
@@ -79,8 +79,10 @@ impl<V: View> List<V> {
         let read = |count: usize| -> Result<(bool, Page<V>), Fault> {
             let rows =
                 archive.store.scan_ended(V::KIND, self.ended_after(), count).map_err(error::Error::into_fault)?;
-            let is_last = rows.len() < count;
-            Ok((is_last, ended_page(rows, self.limit, |seq, bytes| view(archive, &self.filter, seq, bytes))?))
+            let is_last = !rows.is_full();
+            // A small read that has all its records leaves the rest to the large one.
+            let more = !is_last && (count == ARCHIVE_STEP || rows.len() < count);
+            Ok((is_last, ended_page(rows, more, self.limit, |seq, bytes| view(archive, &self.filter, seq, bytes))?))
         };
         if self.limit <= SMALL_PAGE {
             let (is_last, page) = read(self.limit)?;

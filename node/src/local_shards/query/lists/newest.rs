@@ -70,22 +70,28 @@ fn with_ended<V: View>(
     let page = room.min(ARCHIVE_STEP);
     let first = page.min(part.size);
     let steps = [first, page - first].into_iter().chain([ARCHIVE_STEP; LOOK_BACK / ARCHIVE_STEP]);
-    for step in steps.filter(|&step| step > 0) {
-        let rows = archive.store.newest_ended(V::KIND, before, step).map_err(error::Error::into_fault)?;
-        before = rows.last().map(|(day, seq, _)| (*day, *seq));
-        let last = rows.len() < step;
-        for (day, seq, bytes) in rows {
-            let Some(item) = view(archive, filter, seq, bytes)?.filter(|item| !part.was_live(item)) else { continue };
-            found += 1;
-            found_bytes += item.encoded_len();
-            let is_complete = part.add_ended(day, item);
-            if is_complete || found == room || found_bytes >= STEP_BYTES {
-                part.stopped_early |= !is_complete && found < room;
+    for mut step in steps {
+        // Large records take several reads.
+        while step > 0 {
+            let rows = archive.store.newest_ended(V::KIND, before, step).map_err(error::Error::into_fault)?;
+            before = rows.last().map(|(day, seq, _)| (*day, *seq));
+            step -= rows.len();
+            let last = !rows.is_full();
+            for (day, seq, bytes) in rows {
+                let Some(item) = view(archive, filter, seq, bytes)?.filter(|item| !part.was_live(item)) else {
+                    continue;
+                };
+                found += 1;
+                found_bytes += item.encoded_len();
+                let is_complete = part.add_ended(day, item);
+                if is_complete || found == room || found_bytes >= STEP_BYTES {
+                    part.stopped_early |= !is_complete && found < room;
+                    return Ok(part);
+                }
+            }
+            if last {
                 return Ok(part);
             }
-        }
-        if last {
-            return Ok(part);
         }
     }
     part.stopped_early = true;

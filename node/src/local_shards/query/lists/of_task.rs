@@ -1,6 +1,7 @@
 //! Lists the ended jobs of given tasks, and given tasks that have ended, without reading the rest of the archive.
 
 use crate::local_shards::calls::{From, Page};
+use crate::local_shards::query::peeked::Peeked;
 use crate::local_shards::query::window::{self, Window};
 use crate::local_shards::query::{Archive, STEP_BYTES, STEP_IDS, ShardQuery, on_disk};
 use crate::model::views;
@@ -56,6 +57,7 @@ impl Archive {
         limit: usize,
     ) -> Result<(Vec<v1::JobView>, Option<u32>), Fault> {
         let ((step, class), mut items, mut bytes) = (&window.step, Vec::new(), 0);
+        let stored = Peeked::stored(self.store.clone());
         for at in window.positions.start.max(from)..window.positions.end {
             if items.len() >= limit || bytes >= STEP_BYTES {
                 return Ok((items, Some(at)));
@@ -69,7 +71,7 @@ impl Archive {
                 }
                 None => None,
             };
-            item.iter_mut().try_for_each(|job| self.add_lost_output(job))?;
+            item.iter_mut().try_for_each(|job| stored.add_lost_output(job))?;
             bytes += item.as_ref().map_or(0, |job| job.encoded_len());
             items.extend(item);
         }

@@ -1,7 +1,7 @@
 //! Pages of a listing: of live jobs and tasks, and of archive records.
 
 use crate::local_shards::calls::{From, Page, View};
-use crate::local_shards::query::{ARCHIVE_STEP, STEP_BYTES, STEP_VIEWS};
+use crate::local_shards::query::{STEP_BYTES, STEP_VIEWS};
 use crate::model::views;
 use bytes::Bytes;
 use moso_proto::v1;
@@ -89,14 +89,15 @@ pub(super) fn live_jobs<'a>(
     })
 }
 
-/// Builds a page of archive records: day, number, and bytes. `view` returns `None` for records to skip.
+/// Builds a page of archive records: day, number, and bytes. `more`: the list goes on after them. `view` returns `None`
+/// for records to skip.
 pub(super) fn ended_page<V: View>(
-    rows: Vec<(u16, u64, Bytes)>,
+    rows: impl IntoIterator<Item = (u16, u64, Bytes)>,
+    mut more: bool,
     limit: usize,
     view: impl Fn(u64, Bytes) -> Result<Option<V>, Fault>,
 ) -> Result<Page<V>, Fault> {
     let (mut page, mut page_bytes, mut last) = (Page::default(), 0, None);
-    let mut more = rows.len() == ARCHIVE_STEP;
     for (day, seq, bytes) in rows {
         last = Some((day, seq));
         let Some(item) = view(seq, bytes)? else { continue };
@@ -117,15 +118,14 @@ mod tests {
 
     #[test]
     fn a_listing_goes_on_where_few_archived_jobs_match() {
-        let rows = |count: u64| (0..count).map(|seq| (9, seq, Bytes::new())).collect();
-        let page = |count, wanted| {
+        let rows = |count: u64| (0..count).map(|seq| (9, seq, Bytes::new()));
+        let page = |more, wanted| {
             let view = |seq, _| Ok((seq < wanted).then(v1::JobView::default));
-            let page = ended_page(rows(count), 3, view).unwrap();
+            let page = ended_page(rows(10), more, 3, view).unwrap();
             (page.items.len(), page.next)
         };
-        let step = ARCHIVE_STEP as u64;
-        assert_eq!(page(step, 2), (2, Some(From::Ended(Some((9, step - 1))))));
-        assert_eq!(page(step - 1, 2), (2, None));
-        assert_eq!(page(10, 5), (3, Some(From::Ended(Some((9, 2))))));
+        assert_eq!(page(true, 2), (2, Some(From::Ended(Some((9, 9))))));
+        assert_eq!(page(false, 2), (2, None));
+        assert_eq!(page(false, 5), (3, Some(From::Ended(Some((9, 2))))));
     }
 }

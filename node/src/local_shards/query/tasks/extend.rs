@@ -4,7 +4,7 @@ use super::notices;
 use crate::local_shards::calls::ExtendTask;
 use crate::local_shards::local::LocalShards;
 use crate::local_shards::query::{
-    ShardCall, ShardQuery, damaged, not_found, on_disk, on_reactor, store_of, wrong_command,
+    ShardCall, ShardQuery, damaged, homes, not_found, on_disk, on_reactor, store_of, wrong_command,
 };
 use moso_base::error::Error;
 use moso_proto::{Code, ShardId};
@@ -28,6 +28,7 @@ async fn run(local: &LocalShards, shard: u16, mut extend: Extend) -> Result<Repl
         };
         let mut ended = on_disk(read).await?;
         notices::add_to(&mut ended.0, local, shard).await?;
+        homes::claim_key(local, shard, round, &ended.0).await?;
         (extend.round, extend.ended) = (round, Some(ended));
     }
     local.command(shard, Command::Extend(Box::new(extend)).to_bytes().into()).await

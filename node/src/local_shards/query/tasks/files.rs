@@ -2,6 +2,7 @@
 
 use crate::local_shards::calls::{FindWriters, InputQuery, InputReply, ReadInput};
 use crate::local_shards::local::LocalShards;
+use crate::local_shards::query::peeked::{Wanted, peek_store};
 use crate::local_shards::query::{ShardCall, ShardQuery, damaged, not_found, on_disk, peek, store_of};
 use moso_base::error::Error;
 use moso_proto::ShardId;
@@ -10,16 +11,12 @@ use moso_queue::base::codec::decode_value;
 use moso_queue::leader::feeding::{self, FeedState};
 use moso_queue::records::rows::{self, PendingOutputs};
 use moso_store::state::StateStore;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 /// The number of attempts of one shard whose outputs are registered at a time.
 const PENDING_MAX: usize = 500;
 
-fn row<T: Serialize + DeserializeOwned>(store: &StateStore, key: &[u8]) -> Result<Option<T>, Fault> {
-    let row = store.keyed(key).map_err(Error::into_fault)?;
-    row.map(|row| decode_value(&row, "record of a task's input").map_err(damaged)).transpose()
-}
+/// Names a slice or an input file in errors.
+const INPUT: &str = "record of a task's input";
 
 impl ShardCall for ReadInput {
     async fn run(self, asked: ShardQuery<'_>) -> Result<InputReply, Fault> {
@@ -29,15 +26,19 @@ impl ShardCall for ReadInput {
                 reply.state = asked.workflow(task).await?.and_then(|task| FeedState::of(task.steps()?, task.key.queue));
             }
             InputQuery::Slices(positions) => {
-                let keys = positions.into_iter().map(move |position| rows::job_slice(task + 1 + u64::from(position)));
-                reply.slices = asked.read_store(|store| keys.map(|key| row(store, &key)).collect()).await?;
+                let keys: Vec<_> = positions.into_iter().map(|at| rows::job_slice(task + 1 + u64::from(at))).collect();
+                let slices = peek_store(asked.local, asked.shard, Wanted::rows(keys.clone()), move |peeked| {
+                    keys.iter().map(|key| peeked.value(key, INPUT)).collect()
+                });
+                reply.slices = slices.await?;
             }
             InputQuery::Files(files) => {
-                let read = move |store: &StateStore, (list, n)| {
-                    row(store, &rows::input_file(task, list, n))?.ok_or_else(|| not_found("input of task", id))
-                };
-                reply.files =
-                    asked.read_store(move |store| files.into_iter().map(|file| read(store, file)).collect()).await?;
+                let keys: Vec<_> = files.into_iter().map(|(list, n)| rows::input_file(task, list, n)).collect();
+                let files = peek_store(asked.local, asked.shard, Wanted::rows(keys.clone()), move |peeked| {
+                    let missing = || not_found("input of task", id);
+                    keys.iter().map(|key| peeked.value(key, INPUT)?.ok_or_else(missing)).collect()
+                });
+                reply.files = files.await?;
             }
         }
         Ok(reply)

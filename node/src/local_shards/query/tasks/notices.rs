@@ -2,24 +2,21 @@
 
 use crate::local_shards::calls::{AdoptNotices, ChangeNotices};
 use crate::local_shards::local::LocalShards;
-use crate::local_shards::query::{ShardCall, ShardQuery, damaged, not_found, on_disk, on_reactor, store_of, window};
-use moso_base::error::Error;
+use crate::local_shards::query::peeked::{Peeked, Wanted, live_or_stored};
+use crate::local_shards::query::{ShardCall, ShardQuery, not_found, on_disk, peek};
 use moso_proto::ShardId;
-use moso_queue::Fault;
-use moso_queue::base::codec::decode_value;
 use moso_queue::records::command::{Command, EndedAs, Update};
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::notice::Notices;
 use moso_queue::records::rows;
+use moso_queue::{Fault, Machine};
 
 /// The notifications of a task, from memory or else from their row.
 async fn read(local: &LocalShards, shard: u16, task: u64) -> Result<Option<Notices>, Fault> {
-    let store = store_of(local, shard)?;
-    if let Some(notices) = on_reactor(local, shard, move |s| s.machine.notices(task).cloned()).await? {
-        return Ok(Some(notices));
-    }
-    let row = on_disk(move || store.keyed(&rows::ended_notices(task)).map_err(Error::into_fault)).await?;
-    row.map(|row| decode_value(&row, "notification record").map_err(damaged)).transpose()
+    let live = move |machine: &Machine| machine.notices(task).cloned().map(Some);
+    let key = rows::ended_notices(task);
+    let wanted = Wanted::rows([key.clone()]);
+    live_or_stored(local, shard, live, wanted, move |peeked| peeked.value(&key, "notification record")).await
 }
 
 /// Adds its notifications to a workflow that is about to be reopened.
@@ -37,13 +34,14 @@ async fn change(
     ChangeNotices { task, stop, add }: ChangeNotices,
     initial: Option<Notices>,
 ) -> Result<(), Fault> {
-    let store = store_of(local, shard)?;
-    let (round, lives) =
-        on_reactor(local, shard, move |s| (s.machine.rounds(), s.machine.task(task).is_some())).await?;
-    let ended = match lives {
-        true => None,
-        false => {
-            let ended = on_disk(move || window::ended_task(&store, task)).await?;
+    let read_round = peek(local, shard, move |s| {
+        (s.machine.rounds(), s.machine.task(task).is_none().then(|| Peeked::of(&s, Wanted::tasks([task]))))
+    });
+    let (round, gone) = read_round.await?;
+    let ended = match gone {
+        None => None,
+        Some(peeked) => {
+            let ended = on_disk(move || peeked.ended_task(task)).await?;
             let ended = ended.ok_or_else(|| not_found("task", ShardId(shard).id(task)))?;
             Some(EndedAs { state: ended.state(), is_workflow: ended.workflow.is_some() })
         }

@@ -2,23 +2,32 @@
 //! others than those of the task.
 
 use crate::local_shards::calls::{GetPriorities, Priorities, StepPriorities};
-use crate::local_shards::local::LocalShards;
-use crate::local_shards::query::{ShardCall, ShardQuery, on_disk, on_reactor, window};
+use crate::local_shards::query::peeked::{Wanted, live_or_stored};
+use crate::local_shards::query::{ShardCall, ShardQuery};
 use moso_proto::Code;
-use moso_queue::Fault;
+use moso_queue::{Fault, Machine};
 
-/// The priority of a step or plain task, and that together with those of its live jobs.
-async fn of_step(local: &LocalShards, shard: u16, step: u64) -> Result<StepPriorities, Fault> {
-    let live = window::live(local, shard, step, u32::MAX).await?;
-    let window = on_disk(move || live.read(|_| false)).await?;
-    let (record, key) = window.ok_or_else(|| Fault::new(Code::NotFound, "the task has expired from the archive"))?.step;
-    let mut all = on_reactor(local, shard, move |s| Priorities::of_live_jobs(s.machine, step)).await?;
-    all.add(key.share, record.priority);
-    Ok(StepPriorities { own: record.priority, jobs: all })
+/// The priority of a step or plain task, and that together with those of its live `jobs`.
+fn of_step(share: u32, own: i32, mut jobs: Priorities) -> StepPriorities {
+    jobs.add(share, own);
+    StepPriorities { own, jobs }
 }
 
 impl ShardCall for GetPriorities {
-    async fn run(self, asked: ShardQuery<'_>) -> Result<StepPriorities, Fault> {
-        of_step(asked.local, asked.shard, self.step).await
+    async fn run(self, ShardQuery { local, shard, .. }: ShardQuery<'_>) -> Result<StepPriorities, Fault> {
+        let step = self.step;
+        let live = move |machine: &Machine| {
+            let record = machine.task(step)?;
+            let share = machine.classes().get(record.class).key.share;
+            Some(of_step(share, record.priority, Priorities::of_live_jobs(machine, step)))
+        };
+        live_or_stored(local, shard, live, Wanted::task_up_to(step), move |peeked| {
+            let ended = peeked.ended_task_up_to(step)?;
+            let part = ended.as_ref().and_then(|ended| ended.parts().find(|(part, _)| part.seq == step));
+            let (record, key) =
+                part.ok_or_else(|| Fault::new(Code::NotFound, "the task has expired from the archive"))?;
+            Ok(of_step(key.share, record.priority, Priorities::default()))
+        })
+        .await
     }
 }

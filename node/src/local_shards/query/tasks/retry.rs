@@ -5,7 +5,7 @@ use super::notices;
 use crate::local_shards::calls::{AmendTask, Amendment, RetryCall, RetryReply};
 use crate::local_shards::local::LocalShards;
 use crate::local_shards::query::window::{self, Live};
-use crate::local_shards::query::{ShardCall, ShardQuery, on_disk};
+use crate::local_shards::query::{ShardCall, ShardQuery, homes, on_disk};
 use bytes::Bytes;
 use moso_base::error::Error;
 use moso_proto::Code;
@@ -45,6 +45,7 @@ async fn run(
     }
     if let Some(ended) = &mut retry.ended {
         notices::add_to(&mut ended.0, local, shard).await?;
+        homes::claim_key(local, shard, retry.round, &ended.0).await?;
     }
     metrics::counter!("moso_retry_commands_total").increment(1);
     match local.command(shard, Command::Retry(Box::new(retry)).to_bytes().into()).await? {

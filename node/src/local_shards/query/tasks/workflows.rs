@@ -5,43 +5,36 @@ use crate::local_shards::calls::{
     FindCall, FindFollowers, Found, GetRemade, GetWorkflows, ResumeTask, SubmitUnique, TaskViews,
 };
 use crate::local_shards::local::LocalShards;
-use crate::local_shards::query::{ShardCall, ShardQuery, damaged, on_disk, on_reactor, store_of, wrong_command};
+use crate::local_shards::query::peeked::{Keys, Peeked, Wanted, live_or_ended_tasks, peek_store};
+use crate::local_shards::query::{ShardCall, ShardQuery, on_disk, on_reactor, peek, store_of, wrong_command};
 use crate::model::views;
 use moso_base::error::Error;
 use moso_proto::{Code, ShardId, v1};
-use moso_queue::Fault;
 use moso_queue::leader::duties;
 use moso_queue::records::command::{Command, Reply, SubmitWorkflow};
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::remake::Remade;
 use moso_queue::records::rows;
 use moso_queue::records::workflow::Outputs;
-use moso_store::state::StateStore;
+use moso_queue::{Fault, Machine};
 
 /// Maximum number of workflows that one command deletes.
 const FORGOTTEN_MAX: usize = 256;
 /// Maximum number of followers in one reply: the newest of each parent.
 const FOLLOWERS_MAX: usize = 10_000;
 
-fn followers(store: &StateStore, parents: &[u64]) -> Result<Vec<(u64, u64)>, Fault> {
+/// The keys that name the live and ended tasks that read the outputs of the task with this ID.
+pub(super) fn followers_of(parent: u64) -> Keys {
+    rows::by_parent(parent, 0)..rows::by_parent(parent, u64::MAX)
+}
+
+fn followers(peeked: &Peeked, parents: &[u64]) -> Result<Vec<(u64, u64)>, Fault> {
     let mut found = Vec::new();
     for &parent in parents {
-        let keys = rows::by_parent(parent, 0)..rows::by_parent(parent, u64::MAX);
-        let rows = store.last_keyed(keys, (FOLLOWERS_MAX / parents.len()).max(1)).map_err(Error::into_fault)?;
+        let rows = peeked.last(followers_of(parent), (FOLLOWERS_MAX / parents.len()).max(1))?;
         found.extend(rows.iter().map(|(key, _)| rows::end_of(key)));
     }
     Ok(found)
-}
-
-/// Number of the owner's newest workflow with this key.
-fn with_key(store: &StateStore, owner: &str, key: &str) -> Result<Option<u64>, Fault> {
-    let found = store.last_keyed(rows::by_key(owner, key, 0)..rows::by_key(owner, key, u64::MAX), 1);
-    Ok(found.map_err(Error::into_fault)?.pop().map(|(key, _)| rows::last_number(&key)))
-}
-
-fn ended(store: &StateStore, seq: u64) -> Result<Option<EndedTask>, Fault> {
-    let record = store.keyed(&rows::ended_workflow(seq)).map_err(Error::into_fault)?;
-    record.map(|record| EndedTask::decode(seq, record).map_err(damaged)).transpose()
 }
 
 impl ShardQuery<'_> {
@@ -70,11 +63,19 @@ impl ShardQuery<'_> {
         Err(Fault::new(Code::Conflict, text))
     }
 
+    /// The number of the owner's newest workflow with this key, and the number below which it was searched.
+    async fn with_key(&self, owner: &str, key: &str) -> Result<(Option<u64>, u64), Fault> {
+        let keys = rows::by_key(owner, key, 0)..rows::by_key(owner, key, u64::MAX);
+        let wanted = Wanted::ranges([keys.clone()]);
+        let (below, peeked) =
+            peek(self.local, self.shard, move |s| (s.machine.next_seq(), Peeked::of(&s, wanted))).await?;
+        let newest = on_disk(move || peeked.last(keys, 1)).await?.pop();
+        Ok((newest.map(|(key, _)| rows::last_number(&key)), below))
+    }
+
     async fn find_or_submit(&self, mut submit: Box<SubmitWorkflow>) -> Result<Reply, Fault> {
-        let store = store_of(self.local, self.shard)?;
-        let below = on_reactor(self.local, self.shard, |s| s.machine.next_seq()).await?;
-        let (owner, key) = (submit.work.class.owner.clone(), submit.options.key.clone());
-        if let Some(task) = on_disk(move || with_key(&store, &owner, &key)).await? {
+        let (found, below) = self.with_key(&submit.work.class.owner, &submit.options.key).await?;
+        if let Some(task) = found {
             return Ok(Reply::Submitted { task, jobs: self.task(task).await?.jobs, repeated: true });
         }
         submit.options.unique_below = Some(below);
@@ -83,7 +84,7 @@ impl ShardQuery<'_> {
 
     async fn resume(&self, task: u64, parent: Outputs) -> Result<(), Fault> {
         let (local, shard) = (self.local, self.shard);
-        let round = on_reactor(local, shard, |s| s.machine.rounds()).await?;
+        let round = peek(local, shard, |s| s.machine.rounds()).await?;
         let record = self.workflow(task).await?;
         let retry = record.and_then(|record| duties::resume(record, parent, round, &self.meta));
         let Some(mut retry) = retry else { return Ok(()) };
@@ -95,7 +96,7 @@ impl ShardQuery<'_> {
 
     async fn mark_stale(&self, task: u64, remade: Remade) -> Result<(), Fault> {
         let (local, shard) = (self.local, self.shard);
-        let round = on_reactor(local, shard, |s| s.machine.rounds()).await?;
+        let round = peek(local, shard, |s| s.machine.rounds()).await?;
         let Some(mut record) = self.workflow(task).await? else { return Ok(()) };
         notices::add_to(&mut record, local, shard).await?;
         let Some(update) = duties::mark_stale(&record, remade, round) else { return Ok(()) };
@@ -104,19 +105,18 @@ impl ShardQuery<'_> {
 
     async fn find(&self, call: FindCall) -> Result<Vec<Found>, Fault> {
         let FindCall { owner, key, command_digest, since_ms, after, limit } = call;
-        let (store, of, lists_live) =
-            (store_of(self.local, self.shard)?, owner.clone(), key.is_empty() && after.0 == u64::MAX);
+        if !key.is_empty() {
+            let (Some(seq), _) = self.with_key(&owner, &key).await? else { return Ok(Vec::new()) };
+            self.check_command(seq, command_digest.unwrap_or(0)).await?;
+            return Ok(vec![Found { ended_ms: 0, created_ms: 0, seq }]);
+        }
+        let (store, of, lists_live) = (store_of(self.local, self.shard)?, owner.clone(), after.0 == u64::MAX);
         let mut found: Vec<Found> = on_reactor(self.local, self.shard, move |s| {
             let live = s.machine.workflows_below(&of, after.1).take(if lists_live { limit } else { 0 });
             let found = |seq| Some(Found { ended_ms: u64::MAX, created_ms: s.machine.task(seq)?.created_ms, seq });
             live.filter_map(found).collect()
         })
         .await?;
-        if !key.is_empty() {
-            let Some(seq) = on_disk(move || with_key(&store, &owner, &key)).await? else { return Ok(Vec::new()) };
-            self.check_command(seq, command_digest.unwrap_or(0)).await?;
-            return Ok(vec![Found { ended_ms: 0, created_ms: 0, seq }]);
-        }
         on_disk(move || {
             let keys = rows::by_end(&owner, since_ms, 0)..rows::by_end(&owner, after.0, after.1);
             let ended = store.last_keyed(keys, limit - found.len()).map_err(Error::into_fault)?;
@@ -128,26 +128,18 @@ impl ShardQuery<'_> {
     }
 
     async fn views(&self, tasks: Vec<u64>) -> Result<Vec<v1::TaskView>, Fault> {
-        let (meta, archive) = (self.meta.clone(), self.archive()?);
-        let live = on_reactor(self.local, self.shard, move |s| {
-            let view = |seq| (seq, s.machine.task(seq).map(|task| views::live_task(s.machine, task, &meta)));
-            tasks.into_iter().map(view).collect::<Vec<_>>()
+        let (shard, meta, of_live) = (ShardId(self.shard), self.meta.clone(), self.meta.clone());
+        let live =
+            move |machine: &Machine, seq: u64| machine.task(seq).map(|task| views::live_task(machine, task, &of_live));
+        let found = live_or_ended_tasks(self.local, self.shard, tasks, live, move |peeked, seq| {
+            Ok(peeked.ended_workflow(seq)?.map(|ended| views::ended_task(shard, &ended, &meta)))
         });
-        let live = live.await?;
-        on_disk(move || {
-            let mut all = Vec::with_capacity(live.len());
-            for (seq, live) in live {
-                let ended = if live.is_none() { ended(&archive.store, seq)? } else { None };
-                let view = live.or(ended.map(|ended| views::ended_task(archive.shard, &ended, &archive.meta)));
-                all.extend(view);
-            }
-            Ok(all)
-        })
-        .await
+        Ok(found.await?.into_iter().flatten().collect())
     }
 }
 
-/// See [`NodeState::kept_since_ms`](crate::shared_state::NodeState::kept_since_ms).
+/// See [`NodeState::kept_since_ms`](crate::shared_state::NodeState::kept_since_ms). This writes the state, because
+/// its callers go on to scan the store for what is older.
 pub async fn kept_since_ms(local: &LocalShards, shard: u16, span_ms: u64) -> Result<u64, Fault> {
     let node_state = local.node_state.clone();
     on_reactor(local, shard, move |s| node_state.kept_since_ms(s.machine, span_ms)).await
@@ -174,10 +166,11 @@ pub async fn forget(
     tasks: Vec<u64>,
     has_downstream: impl Fn(u64) -> bool,
 ) -> Result<(), Fault> {
-    let store = store_of(local, shard)?;
-    let (round, shard_ms) = on_reactor(local, shard, |s| (s.machine.rounds(), s.machine.now_ms())).await?;
+    let wanted = Wanted::rows(tasks.iter().copied().map(rows::ended_workflow));
+    let (round, shard_ms, peeked) =
+        peek(local, shard, move |s| (s.machine.rounds(), s.machine.now_ms(), Peeked::of(&s, wanted))).await?;
     let until_ms = shard_ms.saturating_sub(kept_ms).min(kept_since_ms(local, shard, kept_ms).await?);
-    let read = move || tasks.into_iter().filter_map(|seq| ended(&store, seq).transpose()).collect();
+    let read = move || tasks.into_iter().filter_map(|seq| peeked.ended_workflow(seq).transpose()).collect();
     let records: Vec<EndedTask> = on_disk(read).await?;
     if let Some(update) = duties::forget(records, has_downstream, until_ms, round) {
         local.command(shard, Command::Update(Box::new(update)).to_bytes().into()).await?;
@@ -198,7 +191,7 @@ impl ShardCall for ResumeTask {
 
 impl ShardCall for GetRemade {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Option<Remade>, Fault> {
-        on_reactor(asked.local, asked.shard, move |s| s.machine.remade(self.task).cloned()).await
+        peek(asked.local, asked.shard, move |s| s.machine.remade(self.task).cloned()).await
     }
 }
 
@@ -225,6 +218,7 @@ impl ShardCall for GetWorkflows {
 
 impl ShardCall for FindFollowers {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Vec<(u64, u64)>, Fault> {
-        asked.read_store(move |store| followers(store, &self.parents)).await
+        let wanted = Wanted::ranges(self.parents.iter().copied().map(followers_of));
+        peek_store(asked.local, asked.shard, wanted, move |peeked| followers(peeked, &self.parents)).await
     }
 }

@@ -2,8 +2,10 @@
 //! user, group and shard.
 
 use super::JobsApi;
+use crate::coordination::homes::{live_in, substitute};
 use crate::shared_state::live::Over;
-use moso_proto::id::{name_shard, shard_of_submission};
+use moso_proto::homes::{point_of_submission, position};
+use moso_proto::id::name_shard;
 use moso_proto::object::Subject;
 use moso_proto::{Code, ShardId, v1};
 use moso_queue::Fault;
@@ -108,31 +110,15 @@ impl JobsApi {
 
     /// Refuses jobs for a shard that is full.
     pub(super) fn check_shard_capacity(&self, shard: ShardId, meta: &MetaView) -> Result<(), Fault> {
-        capacity::check(shard, self.live_in(shard), meta)
+        capacity::check(shard, live_in(&self.router.node_state, shard), meta)
     }
 
-    /// Redirects the ID of a submission that has never been sent away from a shard that is full or has no majority.
+    /// Makes the ID of a submission that has never been sent name its shard, or another if that is full or has no majority.
     pub(crate) fn choose_shard(&self, request: &mut v1::SubmitRequest) -> Result<(), Fault> {
         let (id, node_state) = (check::sent_id(&request.submission_id)?, &self.router.node_state);
-        let outlook = node_state.health.outlook();
-        let live = |shard: ShardId| (!outlook.is_lost(shard.0)).then(|| self.live_in(shard));
-        let first = shard_of_submission(&id, node_state.shards.founding());
-        if let Some(shard) = capacity::alternative(first, &self.meta(), live, rand::random::<u32>() as usize) {
-            request.submission_id = name_shard(id, shard).to_vec().into();
-        }
+        let queue = request.task.as_ref().map_or("", |spec| &spec.queue);
+        let home = ShardId(self.meta().homes().of(position(point_of_submission(queue, &id))));
+        request.submission_id = name_shard(id, substitute(node_state, home).unwrap_or(home)).to_vec().into();
         Ok(())
-    }
-
-    /// A shard's live jobs, according to this node's replica, or else to the leader's last report.
-    fn live_in(&self, shard: ShardId) -> u64 {
-        let node_state = &self.router.node_state;
-        let Some(slot) = node_state.shard(shard.0) else { return 0 };
-        if slot.inbox.load().is_some() {
-            return slot.status.load().live;
-        }
-        let reported = node_state.hints().get(&slot.leader()).and_then(|report| {
-            report.load().shards.iter().find(|hint| hint.status.shard == shard.0).map(|hint| hint.status.live)
-        });
-        reported.unwrap_or(0)
     }
 }

@@ -1,15 +1,15 @@
 //! Finds the shards that a selector covers, and looks up the tasks and jobs that it names by other means than their IDs.
 
 use super::JobsApi;
-use crate::local_shards::calls::{FindByKey, FindCall, FindDownstream};
+use crate::local_shards::calls::{FindCall, FindDownstream};
 use crate::serve::api::check;
 use crate::serve::api::selector::{Of, Scope, scope};
 use crate::serve::status::invalid;
 use futures::future::try_join_all;
-use moso_proto::id::shard_of_unique_key;
 use moso_proto::object::kind;
 use moso_proto::{Code, v1};
 use moso_queue::Fault;
+use moso_queue::leader::homes;
 use moso_queue::leader::rights::Principal;
 use moso_queue::records::origin::UniqueKey;
 use std::collections::BTreeSet;
@@ -96,8 +96,7 @@ impl JobsApi {
         if key.queue.is_empty() {
             return Err(invalid("a unique key holds within one queue: specify the queue too"));
         }
-        let shard = shard_of_unique_key(&key.queue, &key.key, self.router.node_state.shards.founding());
-        Ok(self.router.query(shard.0, &FindByKey { key }).await?.map(|(task, _)| shard.id(task)))
+        homes::find_key(&*self.router, &key).await
     }
 
     /// The live tasks that directly depend on these. They may be in any shard.

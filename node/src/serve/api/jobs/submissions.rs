@@ -82,7 +82,7 @@ pub async fn serve(
             },
             Some(answer) = under_way.next() => out.answers.push(answer),
             room = send.reserve(), if waiting => match room {
-                Ok(room) => room.send(Ok(std::mem::take(&mut out))),
+                Ok(room) => room.send(Ok(take_frame(&api, &mut out))),
                 Err(_) => return,
             },
             () = async { tokio::time::sleep_until(since + SLOW_MAX).await }, if waiting => return api.slow_reader(),
@@ -91,12 +91,16 @@ pub async fn serve(
             out.answers.push(answer);
         }
         if !out.answers.is_empty() && send.capacity() > 0 {
-            let _ = send.try_send(Ok(std::mem::take(&mut out)));
+            let _ = send.try_send(Ok(take_frame(&api, &mut out)));
         }
         if !reading && under_way.is_empty() && out.answers.is_empty() {
             return;
         }
     }
+}
+
+fn take_frame(api: &JobsApi, out: &mut v1::SubmitAnswers) -> v1::SubmitAnswers {
+    v1::SubmitAnswers { homes_epoch: api.router.node_state.meta.load().homes().epoch, ..std::mem::take(out) }
 }
 
 async fn stops(stopping: &mut watch::Receiver<bool>) {

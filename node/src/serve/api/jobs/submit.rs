@@ -1,23 +1,52 @@
 //! Gathers the facts that admission needs, and takes an admitted submission to its shard.
 
 use super::JobsApi;
+use crate::coordination::router::Router;
 use crate::coordination::successors;
 use crate::serve::api::fingerprint;
 use crate::serve::gate::{Held, share};
 use crate::serve::status::invalid;
 use crate::shared_state::Counters;
-use moso_proto::id::{shard_of_submission, shard_of_unique_key};
+use moso_proto::homes::{point_of_key, point_of_submission, position};
+use moso_proto::id::{named_shard, shard_of_submission};
 use moso_proto::object::kind;
 use moso_proto::pool::is_pool;
 use moso_proto::{Code, ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::admission::{Prerequisites, TaskExtras, admit, check, step_needs, undefined_limit};
+use moso_queue::leader::homes;
 use moso_queue::leader::rights::Principal;
 use moso_queue::meta::MetaView;
-use moso_queue::records::command::{Reply, Submit, unless_waiting};
+use moso_queue::records::command::{Reply, Submit};
+use moso_queue::records::home::Route;
 use prost::Message as _;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
+
+/// A plain task's point, and whether its ID chooses the shard instead of that.
+fn destination(request: &v1::SubmitRequest) -> Result<(u64, bool), Fault> {
+    let id = check::sent_id(&request.submission_id)?;
+    Ok(match request.task.as_ref().map_or(("", ""), |spec| (&spec.queue, &spec.unique_key)) {
+        (queue, "") => (point_of_submission(queue, &id), named_shard(&id).is_some()),
+        (queue, key) => (point_of_key(queue, key), false),
+    })
+}
+
+/// Commits a plain task in the shard that its ID names, or else at its home.
+async fn deliver(
+    router: &Router,
+    named: Option<ShardId>,
+    route: Route,
+    submit: &Submit,
+    command: Vec<u8>,
+) -> Result<(ShardId, Reply), Fault> {
+    match named {
+        Some(shard) => Ok((shard, router.submit(shard.0, command.into()).await?)),
+        None => {
+            Box::pin(homes::submit(router, route, submit, &command)).await.map(|(shard, reply)| (ShardId(shard), reply))
+        }
+    }
+}
 
 impl JobsApi {
     /// Reserves a slot and memory for a submission, because it must wait here while its shard has no leader.
@@ -42,33 +71,33 @@ impl JobsApi {
             return Box::pin(self.submit_workflow(who, request, TaskExtras::default())).await;
         }
         let _reserved = self.reserve(request.encoded_len())?;
-        let shard = match request.task.as_ref().filter(|spec| !spec.unique_key.is_empty()) {
-            Some(spec) => shard_of_unique_key(&spec.queue, &spec.unique_key, self.router.node_state.shards.founding()),
-            None => self.shard_of_submission(&request.submission_id).await?,
-        };
+        let (point, named) = destination(&request)?;
+        let named = if named { Some(self.shard_of_submission(&request.submission_id).await?) } else { None };
         let meta = self.fetch_prerequisites(who, &request).await?;
         let files = request.task.as_mut().map(|spec| std::mem::take(&mut spec.files)).unwrap_or_default();
         let names_backoff = request.task.as_ref().and_then(|spec| spec.retry?.backoff_initial_ms).is_some();
-        let passes_key_on = request.unless_waiting;
+        let route = Route { point, unless_waiting: request.unless_waiting, ..Route::default() };
         let mut submit = admit(request, self.facts(who, &meta)).map_err(|why| self.rejected(who, why))?;
         self.check_dependencies(&submit).await?;
-        self.check_shard_capacity(shard, &meta)?;
+        self.check_shard_capacity(named.unwrap_or_else(|| ShardId(meta.homes().of(position(point)))), &meta)?;
         self.check_failed_payloads(&submit.class.owner, &meta)?;
         if !files.is_empty() {
             Box::pin(self.check_files(who, &files)).await?;
         }
         self.charge(who, &meta, (&submit.class.owner, &submit.class.group), submit.count())?;
-        let mut command = if names_backoff {
+        let command = if names_backoff {
             fingerprint::encode(&submit)
         } else {
             fingerprint::encode_with_default_backoff(&mut submit)
         };
-        if passes_key_on {
-            unless_waiting(&mut command);
-        }
-        let reply = match files.is_empty() {
-            true => self.router.submit(shard.0, command.into()).await?,
-            false => Box::pin(self.submit_with_files(shard, command.into(), files)).await?,
+        self.router.node_state.load.note_submission(position(point), submit.count());
+        let (shard, reply) = match files.is_empty() {
+            true => deliver(&self.router, named, route, &submit, command).await?,
+            false => {
+                let (router, submit) = (self.router.clone(), submit.clone());
+                let delivery = async move { deliver(&router, named, route, &submit, command).await };
+                self.submit_with_files(Box::pin(delivery), files).await?
+            }
         };
         if matches!(reply, Reply::Duplicate { .. }) {
             self.refund(&meta, (&submit.class.owner, &submit.class.group), submit.count());

@@ -3,7 +3,7 @@
 use super::JobsApi;
 use crate::local_shards::calls::{Keep, TasksWithFile};
 use crate::serve::api::check;
-use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::future::try_join_all;
 use moso_proto::step::build_file;
 use moso_proto::{Code, JobState, ShardId, v1};
@@ -48,13 +48,12 @@ impl JobsApi {
     /// submission attaches them.
     pub(super) async fn submit_with_files(
         &self,
-        shard: ShardId,
-        command: Bytes,
+        delivery: BoxFuture<'static, Result<(ShardId, Reply), Fault>>,
         files: Vec<String>,
-    ) -> Result<Reply, Fault> {
+    ) -> Result<(ShardId, Reply), Fault> {
         let (router, for_ms) = (self.router.clone(), self.upload_life_ms / 2);
         let submit = tokio::spawn(async move {
-            let reply = router.submit(shard.0, command).await?;
+            let (shard, reply) = delivery.await?;
             if let Reply::Submitted { task, .. } = reply {
                 let keep = Keep { for_ms, task: Some(shard.id(task)), ..Keep::default() };
                 for names in files.chunks(FILES_AT_ONCE) {
@@ -65,7 +64,7 @@ impl JobsApi {
                     })?;
                 }
             }
-            Ok::<_, Fault>(reply)
+            Ok::<_, Fault>((shard, reply))
         });
         submit.await.map_err(|_| Fault::new(Code::Timeout, "the node stopped during the submission: repeat it"))?
     }

@@ -10,7 +10,7 @@ use moso_queue::base::codec::encode_value;
 use rocksdb::WriteBatch;
 use serde::{Deserialize, Serialize};
 
-/// Number of records in one step. Commits wait for those that need entries.
+/// Maximum number of records in one step. Commits wait for those that need entries.
 const STEP_RECORDS: usize = 1_000;
 
 /// The records after this day and number are next.
@@ -55,7 +55,7 @@ impl StateStore {
             Some(Progress::Done) | None => return Ok(false),
         };
         let records = self.scan_ended(kind, after, STEP_RECORDS)?;
-        let next = match (kind, records.get(STEP_RECORDS - 1).map(|(day, seq, _)| (*day, *seq))) {
+        let next = match (kind, records.continues_after().map(|(day, seq, _)| (*day, *seq))) {
             (EndedKind::Job, None) => Progress::Tasks(None),
             (EndedKind::Job, last) => Progress::Jobs(last),
             (EndedKind::Task, None) => Progress::Done,

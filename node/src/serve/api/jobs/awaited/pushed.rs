@@ -1,7 +1,7 @@
 //! Pushes the ends of jobs to the clients that await them.
 //!
-//! Only the usual case is handled here: the caller's live job in a shard that this node leads. All others are declined,
-//! and the client asks `AwaitJobs`.
+//! Only the usual case is handled here: the caller's live or just ended job in a shard that this node leads. All others
+//! are declined, and the client asks `AwaitJobs`.
 
 use super::{JobsApi, required_owner};
 use crate::local_shards::query::job_end;

@@ -1,6 +1,6 @@
 //! Submits the tasks of the schedules in the shards led here. It is part of the API because it shares its admission.
 
-use crate::local_shards::query::on_reactor;
+use crate::local_shards::query::peek;
 use crate::serve::api::jobs::JobsApi;
 use futures::StreamExt as _;
 use futures::future::join_all;
@@ -50,7 +50,7 @@ impl JobsApi {
     /// Returns `shard`. A schedule whose command is lost stays due, for this leader or the next.
     async fn advance_batch(&self, shard: u16) -> u16 {
         let clock = self.clock;
-        let due = on_reactor(&self.router.local, shard, move |s| {
+        let due = peek(&self.router.local, shard, move |s| {
             schedules::due(s.machine, clock.wall_ms()).take(BATCH).collect::<Vec<_>>()
         });
         join_all(due.await.unwrap_or_default().into_iter().map(|due| self.advance_schedule(shard, due))).await;
