@@ -4,6 +4,8 @@ use crate::format::health::{self, Problem};
 use futures::future::join_all;
 use moso_client::{Client, Error};
 use moso_proto::health::Status;
+use moso_proto::homes::{self, Homes};
+use moso_proto::object::kind;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -15,8 +17,25 @@ pub struct Survey {
     pub unheard: Vec<u32>,
 }
 
-pub async fn survey(client: &Client) -> Result<Survey, Error> {
+/// The stored table. In that of a node's status, other shards stand in for homes that are full or lost.
+pub async fn stored_homes(client: &Client) -> Result<Homes, Error> {
+    let found = client.find_object::<Homes>(kind::HOMES, homes::NAME).await?;
+    Ok(found.map(|(homes, _)| homes).unwrap_or_default())
+}
+
+/// One node's status, with the [stored homes](stored_homes) if the meta group answers.
+pub async fn status_with_homes(client: &Client) -> Result<Status, Error> {
     let mut status = client.status().await?;
+    if status.cluster.shards.iter().any(|shard| shard.shard == 0 && shard.leader > 0)
+        && let Ok(Ok(homes)) = tokio::time::timeout(TIMEOUT, stored_homes(client)).await
+    {
+        status.homes = homes;
+    }
+    Ok(status)
+}
+
+pub async fn survey(client: &Client) -> Result<Survey, Error> {
+    let mut status = status_with_homes(client).await?;
     // A tunnel leads to one node only.
     let others = status.cluster.nodes.iter().filter(|node| node.id != status.cluster.node && client.options().discover);
     let answers =

@@ -3,6 +3,7 @@
 use super::storage;
 use super::text;
 use moso_proto::health::{CERTIFICATE_WARNING_MS, NodeHealth, Status};
+use moso_proto::homes::Handover;
 use moso_proto::view::NodeView;
 use serde::Serialize;
 
@@ -71,7 +72,26 @@ pub fn problems(status: &Status) -> Vec<Problem> {
             urgent: true,
         });
     }
+    found.extend(of_handover(status));
     found
+}
+
+/// A handover needs the meta group and both homes. A cluster's first one needs every shard.
+fn of_handover(status: &Status) -> Option<Problem> {
+    let Handover { range, from } = status.homes.handover?;
+    let to = status.homes.of(range.first);
+    let leaderless = status.cluster.shards.iter().filter(|view| view.leader == 0).map(|view| view.shard);
+    let missing: Vec<u16> = leaderless.filter(|shard| from.is_none_or(|from| [0, from, to].contains(shard))).collect();
+    let text = match from {
+        _ if missing.is_empty() => return None,
+        None => "The queues cannot get their first home until every shard has a leader.".to_owned(),
+        Some(from) => format!(
+            "A home cannot finish moving from shard {from} to shard {to}, because {} {} no leader.",
+            storage::shards(&missing),
+            text::agree(missing.len(), "has", "have")
+        ),
+    };
+    Some(Problem::urgent(text, "Meanwhile, submissions with a unique key or a chosen ID may fail."))
 }
 
 fn of_links(status: &Status) -> Vec<Problem> {
@@ -211,7 +231,8 @@ pub fn offset(off_ms: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use moso_proto::view::Cluster;
+    use moso_proto::homes::{Homes, Range};
+    use moso_proto::view::{Cluster, ShardView};
 
     #[test]
     fn a_failing_background_task_is_urgent() {
@@ -248,6 +269,25 @@ mod tests {
         assert!(found(false)[1].advice.starts_with("Start the nodes that are down"));
         assert_eq!(found(true)[0].text, "Node 1 has a slow disk: a write takes 700 ms or more.");
         assert!(found(true)[1].advice.starts_with("All nodes are up"));
+    }
+
+    #[test]
+    fn a_handover_is_reported_if_a_shard_that_it_needs_has_no_leader() {
+        let found = |homes: &Homes, lost: &[u16]| {
+            let view = |shard| ShardView { shard, leader: u32::from(!lost.contains(&shard)), ..ShardView::default() };
+            let mut status = Status::default();
+            (status.cluster.shards, status.homes) = ((0..=3).map(view).collect(), homes.clone());
+            problems(&status).into_iter().map(|problem| problem.text).find(|text| text.contains("home"))
+        };
+        let first = Homes::default();
+        let moving = first.settled().moved(Range { first: 10, last: 19 }, 3).unwrap();
+        assert_eq!([found(&first, &[]), found(&moving, &[2]), found(&moving.settled(), &[1, 3])], [None, None, None]);
+        assert!(found(&first, &[2]).unwrap().contains("every shard"));
+        assert!(found(&moving, &[0, 1, 2]).unwrap().contains("shards 0, 1 have no leader"));
+        assert_eq!(
+            found(&moving, &[3]).unwrap(),
+            "A home cannot finish moving from shard 1 to shard 3, because shard 3 has no leader."
+        );
     }
 
     #[test]

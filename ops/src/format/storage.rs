@@ -117,7 +117,8 @@ pub fn of_replicas(status: &Status) -> Vec<Finding> {
     behind.chain(rebuilding).collect()
 }
 
-fn shards(numbers: &[u16]) -> String {
+/// `shard 1`, or `shards 1, 5`.
+pub fn shards(numbers: &[u16]) -> String {
     let names: Vec<String> = std::collections::BTreeSet::from_iter(numbers).iter().map(ToString::to_string).collect();
     format!("{} {}", text::agree(names.len(), "shard", "shards"), names.join(", "))
 }

@@ -1,14 +1,16 @@
 //! `moso cluster`.
 
 use crate::cli::output::{Output, Table};
+use crate::cli::survey::status_with_homes;
 use crate::format::{health, text};
 use anyhow::Result;
 use moso_client::Client;
 use moso_proto::health::Status;
+use moso_proto::homes::Range;
 use moso_proto::view::Cluster;
 
 pub async fn run(client: &Client, out: &Output) -> Result<()> {
-    out.show(&client.status().await?, show)
+    out.show(&status_with_homes(client).await?, show)
 }
 
 fn show(status: &Status) -> String {
@@ -21,7 +23,7 @@ fn show(status: &Status) -> String {
         cluster.feature_level,
         cluster.node,
         nodes(status),
-        shards(cluster),
+        shards(status),
         queues(cluster),
         rejected(cluster),
         moves(status),
@@ -67,14 +69,16 @@ fn nodes(status: &Status) -> String {
     table.without_empty("CERTIFICATE").without_empty("CLOCK").without_empty("NOTE").render()
 }
 
-fn shards(cluster: &Cluster) -> String {
+fn shards(status: &Status) -> String {
+    let homes = status.homes.shards_in(Range::ALL);
     let mut table =
         Table::new(["SHARD", "LEADER", "REPLICAS", "TERM", "COMMIT", "LAG", "LIVE", "READY", "LEASED", "ENDED"]);
-    for shard in &cluster.shards {
+    for shard in &status.cluster.shards {
         let replicas: Vec<_> = shard.replicas.iter().map(u32::to_string).collect();
         table.row([
             &match shard.shard {
                 0 => "0 meta".into(),
+                shard if homes.contains(&shard) => format!("{shard} home"),
                 shard => shard.to_string(),
             },
             &match shard.leader {
@@ -153,5 +157,15 @@ mod tests {
         assert!(row("3 ").unwrap().contains("none") && row("3 ").unwrap().contains("17"));
         assert!(row("CERN").unwrap().contains('5'));
         assert!(text.lines().any(|line| line.contains("expired") && line.contains("anna") && line.contains('9')));
+    }
+
+    #[test]
+    fn homes_are_marked() {
+        let mut status = Status::default();
+        status.cluster.shards = (0..4).map(|shard| ShardView { shard, ..ShardView::default() }).collect();
+        status.homes.ranges = vec![(0, 3), (10, 1), (20, 3)];
+        let text = shards(&status);
+        let first_cells: Vec<_> = text.lines().filter_map(|line| line.trim_start().split("  ").next()).collect();
+        assert_eq!(first_cells, ["SHARD", "0 meta", "1 home", "2", "3 home"]);
     }
 }

@@ -10,15 +10,17 @@ use crate::cli::exit::Usage;
 use crate::cli::input;
 use crate::cli::kinds;
 use crate::cli::output::{Output, Table};
+use crate::cli::survey::stored_homes;
 use crate::format::exclusions::{Decision, summary};
-use crate::format::text;
 use crate::format::text::fields;
+use crate::format::{storage, text};
 use crate::sites::site::{Site, state};
 use crate::sites::unsupported;
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use moso_client::{Client, Code, Error};
 use moso_proto::JobState;
+use moso_proto::homes::{Homes, Range};
 use moso_proto::object::kind::{OUTAGES, PANDA_QUEUE, QUEUE};
 use moso_proto::object::{Queue as Object, QueueState};
 use moso_proto::pool::{is_pool, name_of};
@@ -45,7 +47,7 @@ pub enum Queue {
     },
     /// List queues with the number of jobs in them.
     List,
-    /// Show a queue's fields, including those set for PanDA pilots, and its jobs by kind.
+    /// Show a queue's fields, including those set for PanDA pilots, its home shard, and its jobs by kind.
     Show {
         name: String,
         /// Show all fields that pilots read, including defaults.
@@ -311,12 +313,15 @@ async fn print(
     fields["exclusions"] = json!(decided);
     let outages = outages::read(client, &site.name).await?.unwrap_or_default();
     fields["outages"] = json!(outages);
+    let mut homes = Vec::new();
     if let Some(counts) = counts {
+        homes = homes_of(&site.name, &stored_homes(client).await?);
+        fields["homes"] = json!(homes);
         fields["kinds"] = json!(counts.kinds);
         table += &kinds::table(&site.name, &counts);
     }
     out.show(&fields, |_| {
-        show(&site.name, &site.queue)
+        show(&site.name, &site.queue, &homes)
             + &crate::format::outages::describe(&outages)
             + &exclusions::told(&decided)
             + &table
@@ -332,7 +337,13 @@ fn shown(value: &Value) -> String {
     }
 }
 
-fn show(name: &str, queue: &Object) -> String {
+/// The shards that get a queue's new tasks. A pool has none to show, because they depend on how a submission spells it.
+fn homes_of(queue: &str, homes: &Homes) -> Vec<u16> {
+    if is_pool(queue) { Vec::new() } else { homes.shards_in(Range::of_queue(queue)).into_iter().collect() }
+}
+
+fn show(name: &str, queue: &Object, homes: &[u16]) -> String {
+    let home = if homes.is_empty() { String::new() } else { storage::shards(homes) };
     fields([
         ("queue", &name),
         ("state", &state(queue.state)),
@@ -344,5 +355,24 @@ fn show(name: &str, queue: &Object) -> String {
         ("max memory (MiB)", &text::some(queue.max_memory_mib.into())),
         ("max wall time", &text::span_ms(u64::from(queue.max_wall_time_s) * 1_000)),
         ("tags", &queue.tags.join(", ")),
+        ("home", &home),
     ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queue_names_its_homes() {
+        let split = Range::of_queue("images");
+        let homes = Homes::default().settled().moved(Range { first: split.last, ..split }, 5).unwrap();
+        let home = |queue: &str| {
+            let text = show(queue, &Object::default(), &homes_of(queue, &homes));
+            text.lines().find_map(|line| Some(line.strip_prefix("home")?.trim().to_owned()))
+        };
+        assert_eq!(home("images").unwrap(), "shards 1, 5");
+        assert_eq!(home("mail").unwrap(), "shard 1");
+        assert_eq!(home("images,mail"), None);
+    }
 }
