@@ -99,10 +99,10 @@ def latency(run: Any) -> list[str]:
 def running(run: Any) -> list[str]:
     reports = run["reports"]
     costs = {"bytes_per_running_job": "Memory per job on each node, bytes", "heartbeat_cpu_cores": "Cores for heartbeats"}
-    effects = {"no_lease_worst_s": "Longest pause of a shard, s", "leases_live_s": "All leases confirmed, s", "leases_lost": "Leases lost"}
+    effects = {"no_lease_worst_s": "Pause of a queue, s", "leases_live_s": "All leases confirmed, s", "leases_lost": "Leases lost"}
     held = [[name, spread(r[key] for r in reports)] for key, name in costs.items()]
     killed = [[name, *(spread(r["failovers"][fault][key] for r in reports) for fault in (0, 1))] for key, name in effects.items()]
-    tables = table(["While jobs run", "Cost"], held), table(["After killing", "The busiest node", "All nodes"], killed)
+    tables = table(["While jobs run", "Cost"], held), table(["After killing", "The leader of its home", "All nodes"], killed)
     return [section("Running jobs and failover", run), *tables]
 
 

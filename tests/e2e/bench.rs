@@ -99,6 +99,7 @@ async fn scale_out_counts_the_frames_of_a_secure_cluster() {
     let report = report(args).await;
     assert!(report[0]["nodes"] == 3 && report[0]["setup"]["cluster"]["tls"] == true, "{report}");
     assert!(report[0]["rounds"][0]["costs"]["peer_messages"].as_f64() > Some(0.0), "{report}");
+    assert!(report[0]["rounds"][0]["homes"].as_u64() > Some(0), "{report}");
 }
 
 #[tokio::test]
@@ -239,7 +240,7 @@ async fn every_load_ends_every_job_once() {
     for (args, figures) in [
         (format!("lifecycle {small} --backlog 200 --tls"), ["/latency_ms/finish/p50", "/jobs_per_s"]),
         ("latency --rate 500 --seconds 1 --warmup 0 --queues 2".to_owned(), ["/latency_ms/submit/p99", "/ended"]),
-        (format!("running {held} --tls --failover"), ["/heartbeats_per_s", "/failovers/1/leases_live_s"]),
+        (format!("running {held} --tls --failover"), ["/heartbeats_per_s", "/failovers/0/no_submit_s"]),
     ] {
         let report = report(&args).await;
         let costs =
@@ -287,6 +288,7 @@ async fn nothing_is_lost_or_done_twice_under_faults() {
     assert!(report["interrupted"] == 0 && report["healthy_jobs"].as_u64() > Some(0), "{report}");
     assert!(report["chains"].as_u64().unwrap() > 0 && report["typed_jobs"].as_u64().unwrap() > 0, "{report}");
     let verdict = |key: &str| report["verdict"][key].as_u64().unwrap();
+    assert!(["home_moves", "duplicates", "repeats"].into_iter().all(|key| verdict(key) > 0), "{report}");
     let jobs = verdict("jobs");
     assert!(jobs > 0 && verdict("successes") + verdict("successes_unseen") >= jobs, "{report}");
 

@@ -91,8 +91,8 @@ pub struct Running {
     /// Number of additional jobs to process in another queue during the test
     #[arg(long, default_value_t = 50_000)]
     pub through: u32,
-    /// Afterwards, kill the node that leads the most shards, then all nodes at once, and measure how long it takes to
-    /// confirm all leases
+    /// Afterwards, kill the leader of a queue's home, then all nodes at once, and measure how long the queue pauses
+    /// and how long it takes to confirm all leases
     #[arg(long)]
     pub failover: bool,
 }

@@ -27,12 +27,15 @@ pub struct ScaleOut {
     /// How long to measure each cluster, in seconds
     #[arg(long, default_value_t = 15, value_parser = value_parser!(u32).range(1..))]
     pub seconds: u32,
-    /// How long to apply the load before measuring, in seconds
+    /// How long to apply the load before measuring, in seconds, after the queue's homes have stopped moving
     #[arg(long, default_value_t = 5)]
     pub warmup: u32,
     /// Jobs per submission, and slots per worker
     #[arg(long, default_value_t = 100, value_parser = value_parser!(u32).range(1..=10_000))]
     pub batch: u32,
+    /// Percentage of the submissions that have a unique key
+    #[arg(long, value_name = "PERCENT", default_value_t = 30, value_parser = value_parser!(u32).range(0..=100))]
+    pub unique: u32,
     /// Size of each job's body, in bytes
     #[arg(long, default_value_t = 1024, value_parser = body_bytes)]
     pub body: usize,

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-const QUEUE: &str = "bench-bystanders";
+pub(super) const QUEUE: &str = "bench-bystanders";
 const WORKERS: u32 = 12;
 const SLOTS: u32 = 4;
 const BATCH: u32 = WORKERS * SLOTS / 2;

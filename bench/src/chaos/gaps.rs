@@ -5,7 +5,7 @@ use moso_proto::JobId;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// A shard that has given no lease for this long before a fault, or after the recovery, rests or does not exist yet.
+/// A shard that has given no lease for this long before a fault, or after the recovery, is no home or does not exist yet.
 const IN_USE_NS: u64 = 2_000_000_000;
 
 /// A fault as clients noticed it.
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_that_closes_during_a_fault_has_no_gap() {
+    fn a_shard_that_loses_its_work_during_a_fault_has_no_gap() {
         let leases = (0..20).map(|n| lease(n * 100, 1)).chain([lease(90, 2), lease(60_000, 2)]);
         let mut events: Vec<Event> = leases.chain(fault(110, 500, 600)).collect();
         events.sort_by_key(|event| event.ns);

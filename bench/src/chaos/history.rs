@@ -59,6 +59,18 @@ pub enum Outcome {
     Released,
 }
 
+/// How a client knows that a job has taken its unique key. The submission is the one that created the job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Proof {
+    Created(SubmissionId),
+    Repeated(SubmissionId),
+    /// Another submission with this key was answered with the job.
+    Duplicate,
+    Retried,
+    Started(SubmissionId),
+}
+
 /// What happened. Each operation has one `*_invoke`, and later at most one of `*_ok` (answered), `*_fail` (refused,
 /// without effect) and `*_unknown` (given up by the client; it may have taken effect).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,6 +106,12 @@ pub enum What {
     WorkerDied { session: u64 },
     // A job of a healthy `Worker` was stopped or started again at `at_ns`. This is recorded at the end of the run.
     Interrupted { job: u64, attempt: u32, at_ns: u64, how: String, had_grace: bool },
+    // A job with a unique key has become live, and stays so until an attempt above `after` returns.
+    KeyTaken { key: u32, job: u64, after: u32, proof: Proof },
+    // The handler of such a job is about to return, which may end the job.
+    KeyLeft { job: u64, attempt: u32 },
+    // A handover is complete.
+    HomeMoved { epoch: u64 },
     FaultBegin { fault: u32, kind: String, detail: String },
     // The cause is gone, and nodes that are down are being started.
     FaultHealed { fault: u32 },

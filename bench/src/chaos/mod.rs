@@ -9,7 +9,8 @@
 //! | `health` | whether `moso doctor` is right, and the cluster is whole |
 //! | `load`, `submitter`, `worker` | its clients |
 //! | `typed` | clients that use the typed API |
-//! | `session`, `body` | the loop of those workers, and the bodies of their jobs |
+//! | `session`, `body`, `recent` | the loop of those workers, the bodies of their jobs, and what clients repeat |
+//! | `homes`, `keys` | an operator who keeps moving the queues, and jobs that compete for unique keys |
 //! | `backlog`, `bystanders` | jobs that wait for a long time, and healthy workers |
 //! | `chains` | tasks with steps, their workers, and their checks |
 //! | `history`, `checker` | what the clients did and were told, and whether it is consistent |
@@ -28,9 +29,12 @@ mod finish;
 mod gaps;
 mod health;
 mod history;
+mod homes;
 mod hook;
+mod keys;
 mod load;
 mod power;
+mod recent;
 mod report;
 mod session;
 mod site;
@@ -53,6 +57,7 @@ use chains::Chains;
 use futures::future::try_join_all;
 use history::History;
 use hook::Hook;
+use keys::Keys;
 use load::{Load, Phase, WAITING_QUEUE};
 use moso_client::{Client, ClientOptions};
 use moso_local::LocalOptions;
@@ -134,6 +139,9 @@ async fn make_faults(common: &Common, args: &Chaos, mut cluster: LocalOptions) -
     let access = Access::worker(&site.cluster)?;
     let typed_workers = try_join_all((0..typed::WORKERS).map(|_| access.client())).await?;
     let mut crowd = Crowd::start(args, &load, Arc::new(chains), typed_workers, common.seed);
+    crowd.add_keys(&load, access.client().await?, common.seed);
+    let mover = Access::new(&site.cluster, "operator", Role::Operator)?.client_with(impatient()).await?;
+    crowd.submitters.spawn(homes::run(load.clone(), mover, common.seed.wrapping_add(3)));
     let driver = Driver::with_client(common, operator(args, &site).await?, Plan::new("chaos"));
     driver.census().add_queues(&[WAITING_QUEUE.to_owned()], &Queue::default()).await?;
     crowd.submitters.spawn(backlog::produce(
@@ -168,6 +176,10 @@ fn client_options(retry_budget: Duration) -> ClientOptions {
     ClientOptions { retry_budget, author: "moso-bench".to_owned(), ..ClientOptions::default() }
 }
 
+fn impatient() -> ClientOptions {
+    ClientOptions { call_deadline: CALL_DEADLINE, ..client_options(RETRY_BUDGET) }
+}
+
 /// A client for calls that must succeed: it retries for as long as the cluster may take to recover.
 async fn operator(args: &Chaos, site: &Site) -> Result<Client> {
     Client::connect_with(site.cluster.addrs(), site.cluster.client_options(client_options(args.bound)))
@@ -179,10 +191,10 @@ async fn operator(args: &Chaos, site: &Site) -> Result<Client> {
 async fn open_load(args: &Chaos, site: &Site, history: Arc<History>) -> Result<(Load, Vec<Proxy>)> {
     let queue = Queue { lease_ttl_ms: LEASE_MS, heartbeat_ms: HEARTBEAT_MS, ..Queue::default() };
     let operator = operator(args, site).await?;
-    for name in [QUEUE, typed::QUEUE] {
+    for name in [QUEUE, typed::QUEUE, keys::QUEUE] {
         operator.put_object(object_kind::QUEUE, name, &queue, None).await.context("cannot configure the queue")?;
     }
-    let options = ClientOptions { call_deadline: CALL_DEADLINE, ..client_options(RETRY_BUDGET) };
+    let options = impatient();
     let client = Access::new(&site.cluster, "chaos", Role::Submitter)?.client_with(options.clone()).await?;
     let (mut access, mut proxies) = (Access::worker(&site.cluster)?, Vec::new());
     if !args.worker_delay.is_zero() {
@@ -225,6 +237,16 @@ impl Crowd {
             workers.spawn(typed::work(load.clone(), client, seeds.random()));
         }
         Crowd { submitters, workers, chains }
+    }
+
+    fn add_keys(&mut self, load: &Arc<Load>, worker: Client, seed: u64) {
+        let (keys, mut seeds) = (Arc::new(Keys::new(load.clone())), StdRng::seed_from_u64(seed.wrapping_add(2)));
+        for _ in 0..keys::SUBMITTERS {
+            self.submitters.spawn(keys.clone().submit(seeds.random()));
+        }
+        self.submitters.spawn(keys.clone().retry(seeds.random()));
+        self.workers.spawn(keys.clone().release(seeds.random()));
+        self.workers.spawn(keys.work(worker));
     }
 }
 
@@ -304,6 +326,15 @@ async fn check(
     if read.is_err() {
         // Jobs that could not be read are not lost.
         verdict.violations.retain(|violation| violation.rule != checker::Rule::Lost);
+    }
+    for (is_missing, what) in [
+        (verdict.home_moves == 0 && findings.shards > 1, "no home has moved"),
+        (verdict.duplicates == 0, "no submission was a duplicate"),
+        (verdict.repeats == 0, "no repeat was recognised"),
+    ] {
+        if is_missing {
+            site.problem(format!("{what}, so the run proves too little"));
+        }
     }
     if let Some(time) = drained {
         findings.drain_seconds = time.as_secs_f64();

@@ -98,7 +98,8 @@ impl Findings {
         (report.jobs, report.ended) =
             (report.jobs + other_jobs, report.ended + other_jobs - verdict.broken(Rule::NotEnded).min(other_jobs));
         report.lost += verdict.broken(Rule::Lost);
-        report.doubled += verdict.broken(Rule::Doubled) + verdict.broken(Rule::SubmissionDoubled);
+        let doubling = [Rule::Doubled, Rule::SubmissionDoubled, Rule::KeyDoubled];
+        report.doubled += doubling.into_iter().map(|rule| verdict.broken(rule)).sum::<u64>();
         report.interrupted += verdict.broken(Rule::Interrupted);
         report.wrong_payloads += verdict.broken(Rule::WrongJob);
         report.ok = verdict.violations.is_empty() && self.problems.is_empty();
@@ -122,6 +123,7 @@ impl Findings {
         let Operations { submits, leases, heartbeats, results } = self.operations;
         let Calm { times, seconds: calm_seconds, per_s, slowest_per_s, .. } = self.calm;
         let Verdict { jobs, jobs_unacknowledged, successes, successes_unseen, leases_again, .. } = self.verdict;
+        let Verdict { home_moves, duplicates, repeats, keyed_retries, .. } = self.verdict;
         let all = self.operations.sum();
         write!(
             out,
@@ -135,6 +137,9 @@ no reply   {submits_unknown} submissions, {leases_unknown} lease requests, {resu
 refused     submissions {submits_refused:?}, results {results_refused:?}
 chains      {chains} tasks with steps, each with a follower that has read every input once
 typed API   {typed_jobs} jobs whose output was read
+homes       {home_moves} moves
+repeats     {repeats} recognised
+keys        {duplicates} duplicates, {keyed_retries} failed jobs retried
 drained     every job ended {drain_seconds:.1} s after the load
 "
         )?;

@@ -1,8 +1,10 @@
-//! Submitters that abandon calls and repeat them under the same id, and repeat acknowledged submissions.
+//! Submitters that abandon calls and repeat them under the same id, and repeat acknowledged submissions, also
+//! after their home has moved.
 
 use super::history::{SubmissionId, What};
 use super::load::{Load, Phase};
-use moso_client::{Error, Submission};
+use super::recent::Recent;
+use moso_client::{Code, Error, Submission};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
@@ -12,8 +14,9 @@ use std::time::Duration;
 const ABANDON: f64 = 0.08;
 const ABANDON_MS: f64 = 30.0;
 const FORGET: f64 = 0.15;
-/// Share of the acknowledged submissions that are repeated.
+/// Share of the acknowledged submissions that are repeated at once, and of all that repeat an older one.
 const REPEAT: f64 = 0.05;
+const REPEAT_LATER: f64 = 0.1;
 /// Pause between submissions, as the known number of ready jobs may be out of date.
 const PACE: Duration = Duration::from_millis(40);
 const FULL_WAIT: Duration = Duration::from_millis(20);
@@ -29,13 +32,13 @@ enum Try {
 
 /// Submits until the load ends, and completes whatever it has begun.
 pub(super) async fn run(load: Arc<Load>, seed: u64) {
-    let mut rng = StdRng::seed_from_u64(seed);
+    let (mut rng, mut sent) = (StdRng::seed_from_u64(seed), Recent::new());
     while load.phase() == Phase::Load {
         if load.is_full() {
             tokio::time::sleep(FULL_WAIT).await;
             continue;
         }
-        let (submission, jobs) = load.draw_submission(&mut rng);
+        let (submission, jobs) = sent.again_or(REPEAT_LATER, &mut rng, |rng| load.draw_submission(rng));
         submit(&load, submission, jobs, &mut rng).await;
         tokio::time::sleep(PACE.mul_f64(rng.random_range(0.5..1.5))).await;
     }
@@ -75,6 +78,11 @@ fn take(load: &Load, id: SubmissionId, reply: moso_client::Result<moso_client::v
                 repeated: reply.repeated,
             });
             Try::Acknowledged
+        }
+        // The task may exist, and no repeat could tell.
+        Err(Error::Refused { code: Code::OutcomeUnknown, message }) => {
+            unknown(load, id, message);
+            Try::Refused
         }
         Err(Error::Refused { code, message }) => {
             tracing::debug!(%id, %code, message, "a submission was rejected");

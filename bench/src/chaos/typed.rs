@@ -4,7 +4,7 @@
 
 use super::history::{Leased, Outcome, SubmissionId, What};
 use super::load::{ATTEMPTS, Load, Phase};
-use moso_client::{Client, Context, Error, JobError, JobHandle, JobKind, JobOptions, OutputError};
+use moso_client::{Client, Code, Context, Error, JobError, JobHandle, JobKind, JobOptions, OutputError};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
@@ -60,7 +60,9 @@ pub(super) async fn produce(load: Arc<Load>, seed: u64) {
                 let (task, first_job, jobs) = (handles[0].task_id(), handles[0].id(), handles.len() as u32);
                 What::SubmitOk { submission, task, first_job, jobs, repeated: false }
             }
-            Err(Error::Refused { code, .. }) => What::SubmitFail { submission, code: code.name().to_owned() },
+            Err(Error::Refused { code, .. }) if *code != Code::OutcomeUnknown => {
+                What::SubmitFail { submission, code: code.name().to_owned() }
+            }
             Err(error) => What::SubmitUnknown { submission, reason: error.to_string() },
         });
         match enqueued {

@@ -9,11 +9,9 @@ use anyhow::{Context, Result, anyhow, ensure};
 use moso_client::{Client, Submission};
 use moso_local::LocalOptions;
 use moso_proto::JobState;
-use moso_proto::id::{ShardId, name_shard};
 use moso_proto::object::{Setting, Timeouts, kind};
 use moso_proto::setting::{ARCHIVE_DAYS, DELETE_BY_DATE};
 use parking_lot::Mutex;
-use rand::seq::IndexedRandom as _;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -60,7 +58,6 @@ pub struct Days {
     nodes: u32,
     clocks: Arc<Clocks>,
     steps: Mutex<Steps>,
-    open_shards: Mutex<Vec<u16>>,
     _offset_files: TempDir,
 }
 
@@ -79,8 +76,7 @@ impl Days {
         let files = tempfile::tempdir().context("cannot create a temporary directory")?;
         let clocks = Arc::new(Clocks::new(library, files.path(), options.nodes)?);
         options.hooks = clocks.clone();
-        let (steps, open_shards) = Default::default();
-        Ok(Some(Arc::new(Days { day, nodes: options.nodes, clocks, steps, open_shards, _offset_files: files })))
+        Ok(Some(Arc::new(Days { day, nodes: options.nodes, clocks, steps: Mutex::default(), _offset_files: files })))
     }
 
     /// Makes the cluster keep ended jobs for only one of these days, and removes the timeout of `sent`.
@@ -98,21 +94,13 @@ impl Days {
             .put_object(kind::SETTING, DELETE_BY_DATE.name, &on, None)
             .await
             .context("cannot set delete_by_date")?;
-        self.find_open_shards(operator).await
+        Ok(())
     }
 
     /// Moves the clocks. Call this at each of the [`steps`].
-    pub async fn step(&self, client: &Client) -> Result<()> {
-        self.find_open_shards(client).await?;
+    pub fn step(&self) -> Result<()> {
         self.steps.lock().advance();
         (1..=self.nodes).try_for_each(|node| self.clocks.set(node, self.ahead().as_secs() as i64))
-    }
-
-    /// The client chooses shards only for its own IDs, and each day opens other shards.
-    async fn find_open_shards(&self, client: &Client) -> Result<()> {
-        let status = client.status().await.context("cannot reach the cluster")?;
-        *self.open_shards.lock() = status.open_shards;
-        Ok(())
     }
 
     /// How far the nodes' clocks are ahead.
@@ -127,7 +115,6 @@ impl Days {
     {
         let _step = Arc::clone(&self.steps.lock().current);
         let id = later(submission.id(), self.ahead());
-        let id = self.open_shards.lock().choose(&mut rand::rng()).map_or(id, |shard| name_shard(id, ShardId(*shard)));
         let (submission, started) = (submission.with_id(id), Instant::now());
         loop {
             match send(submission.clone()).await {

@@ -15,6 +15,7 @@ use anyhow::{Context, Result, anyhow};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use moso_client::{Client, ClientOptions, Code, Discovery, Error, TlsOptions, Token};
 use moso_local::{LocalCluster, LocalOptions};
+use moso_proto::homes::{self, Homes};
 use moso_proto::object::{Node, ShardTable, kind};
 use namespace::Namespace;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -241,6 +242,12 @@ pub fn cpu_time(pid: u32) -> Result<Duration> {
 pub async fn shard_table(client: &Client) -> Result<(ShardTable, u64)> {
     let object = client.get_object(kind::SHARDS, "table").await.context("cannot read the shard table")?;
     Ok((serde_json::from_str(&object.json)?, object.version))
+}
+
+/// The table of homes and its version. A new cluster has a handover in progress, even before the object exists.
+pub async fn homes_table(client: &Client) -> Result<(Homes, u64)> {
+    let found = client.find_object::<Homes>(kind::HOMES, homes::NAME).await;
+    Ok(found.context("cannot read the table of homes")?.unwrap_or_default())
 }
 
 /// Starts or ends the drain of a node.

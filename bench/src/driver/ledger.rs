@@ -173,7 +173,7 @@ impl Tally {
 pub struct Ledger {
     tasks: HashMap<u64, Task>,
     pub tally: Tally,
-    /// The jobs whose state is `failed`.
+    /// The jobs that have failed, and not started again.
     pub failed: Digest,
     pub recent_failures: VecDeque<Failure>,
 }
@@ -313,6 +313,13 @@ impl Ledger {
         task.awaiting_retry.into()
     }
 
+    /// The jobs whose last end is a failure. A job stops being one with its retry, which may be long before it gets a
+    /// slot and counts as [`retried`](Tally::retried).
+    pub fn still_failed(&self) -> u64 {
+        let retried = self.tasks.values().filter(|task| task.may_be_retried);
+        self.failed.count - retried.map(|task| u64::from(task.awaiting_retry)).sum::<u64>()
+    }
+
     /// Call this before a kill is sent.
     pub fn kill(&mut self, number: u64) {
         let Some(task) = self.tasks.remove(&number) else { return };
@@ -400,6 +407,20 @@ mod tests {
         assert_eq!((ledger.allow_retry(1), ledger.failed.count), (1, 1));
         run(&mut ledger, 1, End::Finished);
         assert_eq!((ledger.failed, ledger.tally.awaiting_retry, ledger.tasks.len()), (Digest::default(), 0, 0));
+    }
+
+    #[test]
+    fn a_retried_job_is_not_failed_while_it_waits_for_a_slot() {
+        let mut ledger = Ledger::default();
+        for (number, end) in [(1, End::FailedUntilRetry), (2, End::FailedUntilRetry), (3, End::Failed)] {
+            ledger.submit(number, 1, Destiny::Runs, 0);
+            run(&mut ledger, number, end);
+        }
+        assert_eq!(ledger.still_failed(), 3);
+        ledger.allow_retry(1);
+        assert_eq!(ledger.still_failed(), 2);
+        run(&mut ledger, 1, End::Finished);
+        assert_eq!(ledger.still_failed(), 2);
     }
 
     #[test]

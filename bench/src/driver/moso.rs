@@ -103,7 +103,7 @@ impl Server for Moso<'_> {
             ticks.tick().await;
             self.target.map(Target::check).transpose()?;
             if let Some(days) = run.plan.days() {
-                days.step(&self.client).await?;
+                days.step()?;
             }
         }
     }

@@ -27,7 +27,7 @@ fn entry<'a, T: Default>(list: &'a mut Named<T>, name: &str) -> &'a mut T {
 }
 
 impl Tables {
-    fn add<'a>(&mut self, table: &str, row: &str, cells: impl IntoIterator<Item = (&'a str, f64)>) {
+    pub fn add<'a>(&mut self, table: &str, row: &str, cells: impl IntoIterator<Item = (&'a str, f64)>) {
         let row = entry(entry(&mut self.values, table), row);
         cells.into_iter().for_each(|(column, value)| entry(row, column).push(value));
     }

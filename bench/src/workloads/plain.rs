@@ -233,14 +233,21 @@ fn served(queues: &[String], index: usize, workers: usize) -> impl Iterator<Item
     queues.iter().cycle().skip(first).take(queues.len().min(QUEUES_SERVED))
 }
 
+/// Lets the first `shards` shards take turns, so that a fault test reaches them all. With 0, the task goes to its home.
+pub fn spread(submission: Submission, nth: u64, shards: u16) -> Submission {
+    let Some(turn) = nth.checked_rem(shards.into()) else { return submission };
+    let id = name_shard(submission.id(), ShardId(turn as u16 + 1));
+    submission.with_id(id)
+}
+
 /// Submits each batch as a task.
 pub struct Tasks {
     /// They take turns.
     pub clients: Vec<Client>,
     /// Makes the task of a batch.
     pub task: Box<dyn Fn(u64) -> TaskSpec + Send + Sync>,
-    /// The shards that take turns. Without any, the client chooses.
-    pub shards: Vec<u16>,
+    /// The number of shards over which the tasks are [spread].
+    pub shards: u16,
 }
 
 impl Tasks {
@@ -248,20 +255,17 @@ impl Tasks {
     pub fn new(client: Client, queues: &[String]) -> Tasks {
         let queues = queues.to_vec();
         let task = Box::new(move |nth| task(&queues[nth as usize % queues.len()]));
-        Tasks { clients: vec![client], task, shards: Vec::new() }
+        Tasks { clients: vec![client], task, shards: 0 }
     }
 }
 
 impl Sink for Tasks {
     async fn send(&self, run: &Run, Batch { nth, jobs, is_array, mut bodies }: Batch) -> Result<u64> {
-        let mut submission = match is_array {
+        let submission = match is_array {
             true => Submission::new(TaskSpec { body: bodies.remove(0), ..(self.task)(nth) }).array(jobs),
             false => bodies.into_iter().fold(Submission::new((self.task)(nth)), Submission::job),
         };
-        if let Some(turn) = (nth as usize).checked_rem(self.shards.len()) {
-            let id = name_shard(submission.id(), ShardId(self.shards[turn]));
-            submission = submission.with_id(id);
-        }
+        let submission = spread(submission, nth, self.shards);
         let reply = run.send(&self.clients[nth as usize % self.clients.len()], submission).await?;
         ensure!(reply.jobs == jobs, "{jobs} jobs were submitted, but the cluster acknowledged {}", reply.jobs);
         Ok(reply.first_job_id)

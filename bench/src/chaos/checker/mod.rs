@@ -4,11 +4,12 @@
 //! reading of its reply. So a slow reply, a halted node or a lost message breaks no rule.
 
 mod job;
+mod keys;
 mod submission;
 #[cfg(test)]
 mod tests;
 
-use super::history::{Event, Outcome, SubmissionId, What};
+use super::history::{Event, Outcome, Proof, SubmissionId, What};
 use crate::args::FaultKind;
 use job::{Attempt, JobRecord};
 use serde::Serialize;
@@ -32,6 +33,8 @@ pub enum Rule {
     Phantom,
     /// A submission id created more than one task, or got two different replies.
     SubmissionDoubled,
+    /// Two jobs with the same unique key were live at once.
+    KeyDoubled,
     /// A job is listed twice, or has two accepted successes.
     Doubled,
     /// A job has not ended as a success, although it may run as often as it needs, or its task does not count it as
@@ -85,6 +88,12 @@ pub struct Verdict {
     pub leases_again: u64,
     /// Jobs without a grace period that were interrupted while a majority was down, which is allowed.
     pub interrupted_without_grace: u64,
+    pub home_moves: u64,
+    /// Submissions that created nothing because their key was taken, or because their ID was recognised.
+    pub duplicates: u64,
+    pub repeats: u64,
+    /// Failed jobs with keys that were made live again.
+    pub keyed_retries: u64,
 }
 
 impl Verdict {
@@ -102,6 +111,7 @@ pub fn check(events: &[Event]) -> Verdict {
     for event in events {
         checker.take(event);
     }
+    keys::check(events, &mut checker.verdict);
     checker.finish()
 }
 
@@ -129,6 +139,7 @@ impl Checker {
             What::SubmitOk { submission, task, first_job, jobs, repeated } => {
                 let reply = submission::Reply { ns, task: *task, first: *first_job, jobs: *jobs, new: !repeated };
                 self.submission(*submission).replies.push(reply);
+                self.verdict.repeats += u64::from(*repeated);
             }
             What::SubmitFail { submission, .. } => self.submission(*submission).failed += 1,
             What::LeaseInvoke { session, request } => drop(self.asked.insert((*session, *request), ns)),
@@ -191,7 +202,13 @@ impl Checker {
             What::Interrupted { job, attempt, at_ns, how, .. } => {
                 self.verdict.broke(Rule::Interrupted, *at_ns, format!("attempt {attempt} of job {job} was {how}"));
             }
+            What::KeyTaken { proof: Proof::Repeated(_), .. } => self.verdict.repeats += 1,
+            What::KeyTaken { proof: Proof::Duplicate, .. } => self.verdict.duplicates += 1,
+            What::KeyTaken { proof: Proof::Retried, .. } => self.verdict.keyed_retries += 1,
+            What::HomeMoved { .. } => self.verdict.home_moves += 1,
             What::SubmitUnknown { .. }
+            | What::KeyTaken { .. }
+            | What::KeyLeft { .. }
             | What::WorkerDied { .. }
             | What::ResultFail { .. }
             | What::ResultUnknown { .. }

@@ -4,6 +4,7 @@ use crate::args::FaultKind;
 use crate::chaos::site::Site;
 use crate::cluster::{set_drain, shard_table};
 use anyhow::Result;
+use moso_client::proto::homes::Range;
 use moso_client::proto::object::kind;
 use moso_client::{Client, ClientOptions, Code, Error};
 use rand::RngExt;
@@ -20,14 +21,14 @@ pub(super) async fn client(site: &Site) -> Result<Client> {
     Ok(Client::connect_with(site.cluster.addrs(), site.cluster.client_options(options)).await?)
 }
 
-/// Destroys a shard's replica in place; a new one is built from a snapshot.
+/// Destroys a replica of a shard with live jobs in place; a new one is built from a snapshot.
 pub(super) async fn replace(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     let client = client(site).await?;
-    let open = client.status().await?.open_shards;
     let (known, _) = shard_table(&client).await?;
-    let shard = rng.random_range(1..=known.replicas.len() as u16);
-    // Only open shards are sure to have jobs.
-    let shard = usize::from(shard).checked_rem(open.len()).map_or(shard, |at| open[at]);
+    let mut views = client.cluster().await?.shards;
+    views.retain(|view| (1..=known.replicas.len()).contains(&usize::from(view.shard)) && view.live > 0);
+    let drawn = rng.random::<u32>() as usize;
+    let shard = drawn.checked_rem(views.len()).map_or(1, |at| views[at].shard);
     let nodes = &known.replicas[usize::from(shard) - 1];
     let node = nodes[rng.random_range(0..nodes.len())];
     site.begin(FaultKind::ReplaceReplica, format!("shard {shard} on node {node}"));
@@ -65,26 +66,19 @@ pub async fn add_nodes(site: &mut Site, nodes: u32) -> Result<()> {
     Ok(())
 }
 
-/// Waits until each node leads a shard that takes new tasks.
+/// Waits until each node has led a home. They need not do so at once, because the homes keep moving.
 pub async fn await_parts(site: &mut Site) -> Result<()> {
-    let (client, started) = (client(site).await?, Instant::now());
+    let (client, started, mut idle) = (client(site).await?, Instant::now(), site.members());
     loop {
         let status = client.status().await?;
-        let open = || status.cluster.shards.iter().filter(|shard| status.open_shards.contains(&shard.shard));
-        let leads = |node: &u32| open().filter(|shard| shard.leader == *node).count();
-        let parts: Vec<usize> = (1..=site.cluster.nodes()).map(|node| leads(&node)).collect();
-        if !parts.contains(&0) {
-            println!(
-                "           {} shards in total; open shards led by each node: {parts:?}",
-                status.cluster.shards.len() - 1
-            );
+        let (shards, homes) = (&status.cluster.shards, status.homes.shards_in(Range::ALL));
+        idle.retain(|node| !shards.iter().any(|view| view.leader == *node && homes.contains(&view.shard)));
+        if idle.is_empty() {
+            println!("           {} shards in total; every node has led a home", shards.len() - 1);
             return Ok(());
         }
         if started.elapsed() > site.recovery_max {
-            site.problem(format!(
-                "after {:?}, some nodes still do not lead any open shard: {parts:?}",
-                site.recovery_max
-            ));
+            site.problem(format!("after {:?}, the nodes {idle:?} have still not led any home", site.recovery_max));
             return Ok(());
         }
         site.pass(POLL).await?;

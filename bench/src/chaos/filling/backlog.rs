@@ -4,7 +4,7 @@ use crate::cluster::access::Access;
 use crate::driver::ledger::Destiny;
 use crate::driver::run::Run;
 use crate::workloads::body::Bodies;
-use crate::workloads::plain::{Batch, Plain, Sink, task};
+use crate::workloads::plain::{Batch, Plain, Sink, spread, task};
 use anyhow::Result;
 use futures::future::try_join_all;
 use moso_client::{Client, ClientOptions, Submission};
@@ -32,7 +32,8 @@ impl Backlog {
     pub async fn fill(&self, cluster: &LocalCluster, bound: Duration, is_enough: impl Fn() -> bool) -> Result<()> {
         let submitter = async |(queue, plain): (&'static str, &Arc<Plain>)| {
             let options = ClientOptions { retry_budget: Duration::from_secs(5), ..ClientOptions::default() };
-            let sink = Insistent { client: Access::submitter(cluster)?.client_with(options).await?, queue, bound };
+            let client = Access::submitter(cluster)?.client_with(options).await?;
+            let sink = Insistent { client, queue, shards: cluster.shards(), bound };
             while !is_enough() {
                 match plain.send(&sink, plain.batches.next(), TASK_JOBS, None).await {
                     Err(error) if is_full(&error) => break,
@@ -53,13 +54,14 @@ fn is_full(error: &impl ToString) -> bool {
 struct Insistent {
     client: Client,
     queue: &'static str,
+    shards: u16,
     bound: Duration,
 }
 
 impl Sink for Insistent {
     async fn send(&self, _: &Run, batch: Batch) -> Result<u64> {
-        let (submission, began) =
-            (batch.bodies.into_iter().fold(Submission::new(task(self.queue)), Submission::job), Instant::now());
+        let submission = batch.bodies.into_iter().fold(Submission::new(task(self.queue)), Submission::job);
+        let (submission, began) = (spread(submission, batch.nth, self.shards), Instant::now());
         loop {
             match self.client.submit(submission.clone()).await {
                 Err(error) if error.is_retryable() && !is_full(&error) && began.elapsed() < self.bound => {}

@@ -27,13 +27,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const NAMES: [&str; 5] = ["instructions", "system_calls", "allocations", "messages", "bytes_written"];
-/// Submissions a second in the quiet period: enough that no node goes to rest. With 3, each of six shards would write its
-/// state just when its next jobs have come.
+/// Submissions a second in the quiet period: enough that no node goes to rest.
 const QUIET_RATE: f64 = 2.5;
 /// Each period ends with this time without submissions, in which the last jobs end and all replicas write them.
 const PAUSE: Duration = Duration::from_millis(3_000);
 /// Workers for each node.
 const WORKERS: u32 = 2;
+/// Jobs for each worker in the warm-up. It moves to the home's leader after about 200, which makes its jobs cheaper.
+const WARMUP_JOBS: u32 = 250;
 
 const ENV: [(&str, &str); 6] = [
     // It is off by default.
@@ -103,19 +104,19 @@ async fn count(driver: &Driver<Moso<'_>>, args: &Counts, target: &Target, folder
         clients.map(|clients| plain.start_workers(&clients, queue, args.batch))
     };
     start_workers(served).await?;
-    // Random shards would share the followers' work now more, now less.
-    let shards = client.status().await?.open_shards;
     // No multiples of the ticks, so that it does not matter when between two a period begins.
     let rate = args.rate.unwrap_or(if args.batch < 10 { 23.0 } else { 13.0 });
     ensure!(rate >= 2.0 * QUIET_RATE, "--rate is {rate}, but must be at least {}", 2.0 * QUIET_RATE);
     let (mut periods, mut before) = (Vec::new(), [0.0; 2]);
     // Jobs that do not wait cost less, so beside waiting ones the quiet period has none.
     let none = args.waiting.map(|_| 0);
-    let plan = [(rate, args.period / 4, None), (QUIET_RATE, args.period, none), (rate, args.period, args.waiting)];
+    let warmup_s = f64::from(WARMUP_JOBS * WORKERS * pids.len() as u32) / (rate * f64::from(args.batch));
+    let warmup = Duration::from_secs_f64(warmup_s).max(args.period / 4);
+    let plan = [(rate, warmup, None), (QUIET_RATE, args.period, none), (rate, args.period, args.waiting)];
     for (rate, time, waiting) in plan {
         let jobs = waiting.unwrap_or((rate * time.as_secs_f64()).ceil() as u32 * args.batch);
         let (pace, queue) = if waiting.is_some() { (None, unserved) } else { (Some(rate), served) };
-        let (tasks, start) = (Tasks { shards: shards.clone(), ..Tasks::new(client.clone(), queue) }, run.now());
+        let (tasks, start) = (Tasks::new(client.clone(), queue), run.now());
         plain.submit(&Arc::new(tasks), Flow { rate: pace, ..Flow::fill(jobs.into(), 1) }).await;
         if waiting.is_some_and(|jobs| jobs > 0) {
             start_workers(unserved).await?;

@@ -4,21 +4,25 @@
 //! slow machine to itself. With `--rate`, each gets the same load instead, and the cost of a job should stay flat.
 
 mod budget;
+mod homes;
 mod limit;
 
 use crate::args::{Common, ScaleOut};
 use crate::cluster::access::Access;
-use crate::cluster::{Target, cpu_time, on_target, pids, shard_table};
+use crate::cluster::{Target, cpu_time, homes_table, on_target, pids, shard_table};
 use crate::driver::Driver;
+use crate::driver::counter::Counter;
 use crate::driver::plan::Plan;
 use crate::driver::report::Report;
 use crate::driver::setup::write_json;
 use crate::driver::table::Tables;
-use crate::workloads::plain::{Flow, Plain, Tasks};
+use crate::workloads::plain::{Flow, Plain, Tasks, task};
 use anyhow::{Context, Result, ensure};
 use budget::Budget;
 use limit::Use;
+use moso_client::v1::TaskSpec;
 use moso_local::LocalOptions;
+use moso_proto::homes::Range;
 use moso_proto::object::Queue;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -72,6 +76,7 @@ pub async fn run(common: &Common, args: &ScaleOut) -> Result<bool> {
             let report = report.context(title)?;
             println!("{report}");
             tables.add_report(&build, &size, &report);
+            tables.add(&build, &size, report.details["homes"].as_f64().map(|homes| ("homes", homes)));
             series.rounds.push(report.brief());
         }
         // The ratios compare with the smallest cluster of the same round, because the machine's speed drifts.
@@ -108,7 +113,7 @@ async fn measure(common: &Common, args: &ScaleOut, target: &Target, nodes: u32) 
     let plain = Arc::new(Plain::new(run, args.batch, args.body));
     plain.start_workers(&target.clients_as(Access::worker, nodes * args.workers).await?, &queue, args.batch);
     let clients = target.clients_as(Access::submitter, nodes).await?;
-    let tasks = Arc::new(Tasks { clients, ..Tasks::new(driver.server.client.clone(), &queue) });
+    let tasks = Arc::new(Tasks { clients, task: with_keys(queue[0].clone(), args.unique), shards: 0 });
     let asked = args.rate.map(|rate| rate * f64::from(nodes));
     // With more jobs ahead, the nodes would spend their budget on a growing backlog.
     let ahead = u64::from(nodes * args.workers) * u64::from(args.batch);
@@ -123,21 +128,46 @@ async fn measure(common: &Common, args: &ScaleOut, target: &Target, nodes: u32) 
         run.sleep_until(time).await;
         pids.iter().map(|pid| Ok(cpu_time(*pid)?.as_secs_f64())).collect::<Result<Vec<_>>>()
     };
+    let (operator, mut budget) = (&driver.server.client, None);
+    // Without a budget, the peak rate would split homes that the given rate does not need.
+    if let Some(cores) = args.budget() {
+        budget.insert(Budget::create(nodes, cores)?).apply(pids.iter().copied())?;
+        tokio::select! {
+            rested = run.unless_failed(homes::await_rest(operator)) => rested?,
+            () = plain.submit(&tasks, flow) => {}
+        }
+        run.drain_to(0, run.patience).await;
+    }
+    let first_epoch = homes_table(operator).await?.0.epoch;
     let load = async {
-        let mut budget = args.budget().map(|cores| Budget::create(nodes, cores)).transpose()?;
-        budget.iter_mut().try_for_each(|budget| budget.apply(pids.iter().copied()))?;
         let ((), before, after) =
             tokio::join!(plain.submit(&tasks, flow), cpu_s_at(warmup), cpu_s_at(warmup + seconds));
         Ok(after?.into_iter().zip(before?).map(|(after, before)| (after - before) / seconds.as_secs_f64()).collect())
     };
     let node_cores = driver.measure(load).await?;
+    drop(budget);
+    let (table, _) = homes_table(operator).await?;
+    let (homes, moves) = (table.shards_in(Range::of_queue(&queue[0])).len(), table.epoch - first_epoch);
     let mut report = driver.conclude().await?;
     let used = Use::of(&report, node_cores, args.budget());
     let limit = used.limit(report.rate.is_some_and(|rate| !rate.missed), common.threads);
     report.show("limited by", format!("{}; {used}", limit.describe()));
     report.add("limit", limit);
     report.add("use", used);
+    report.show("homes", format!("{homes}, after {moves} moves during the run"));
+    report.add("homes", homes);
+    report.add("home_moves", moves);
     Ok(report)
+}
+
+/// Makes tasks, of which this percentage has a key. No two keys are equal, as in the `service` workload.
+fn with_keys(queue: String, percent: u32) -> Box<dyn Fn(u64) -> TaskSpec + Send + Sync> {
+    let (keys, percent) = (Counter::default(), u64::from(percent));
+    Box::new(move |nth| {
+        let has_key = nth * percent % 100 < percent;
+        let unique_key = if has_key { format!("request-{}", keys.next()) } else { String::new() };
+        TaskSpec { unique_key, ..task(&queue) }
+    })
 }
 
 /// Waits until a new cluster has evened out its replicas, which would otherwise be charged to the jobs.

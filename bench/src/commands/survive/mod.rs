@@ -61,9 +61,10 @@ pub async fn run(common: &Common, args: &Survive) -> Result<bool> {
         let (access, numbers) = (Access::worker(&cluster)?, 0..args.workers);
         let setup = Setup { access, queue: queue[0].clone(), numbers, slots: args.slots, seed: common.seed };
         let workers = Workers::start(run, setup, if starves { args.workers.div_ceil(100) } else { 0 });
+        let tasks = Tasks { shards: cluster.shards(), ..Tasks::new(user, &queue) };
         let nodes = Nodes { cluster: &mut cluster, links: &links, operator: &driver.server.client };
         let mut trial = Trial { args, driver: &driver, run, nodes, workers, step: Map::new() };
-        let steps = driver.measure(trial.go(Tasks::new(user, &queue))).await?;
+        let steps = driver.measure(trial.go(tasks)).await?;
         let mut report = driver.conclude().await?;
         // The run mostly waits.
         report.jobs_per_s = None;

@@ -60,11 +60,10 @@ pub struct Rows {
     pub in_killed_tasks: u64,
 }
 
-/// Before `is_final`, tasks that are yet to be killed have some rows too.
-pub fn history_rows(rows: Rows, tally: &Tally, is_final: bool) -> Result<()> {
+/// `failed` omits the jobs that were retried, even if they have not run again. Before `is_final`, tasks that are yet to
+/// be killed have some rows too.
+pub fn history_rows(rows: Rows, tally: &Tally, failed: u64, is_final: bool) -> Result<()> {
     compare_count("finished jobs in its history", rows.finished, tally.finished..=tally.finished)?;
-    // A job that is retried counts only with its last end.
-    let failed = tally.failed - tally.retried;
     compare_count("failed jobs in its history", rows.unsuccessful, failed..=failed)?;
     let killed = tally.in_killed_tasks..=tally.in_killed_tasks;
     if is_final { compare_count("jobs of killed tasks in its history", rows.in_killed_tasks, killed) } else { Ok(()) }
@@ -117,9 +116,9 @@ mod tests {
 
     #[test]
     fn history_fails_for_missing_extra_or_late_rows() {
-        let tally = Tally { finished: 9, failed: 3, retried: 1, in_killed_tasks: 5, ..Tally::default() };
+        let tally = Tally { finished: 9, in_killed_tasks: 5, ..Tally::default() };
         let passes = |[finished, unsuccessful, in_killed_tasks]: [u64; 3]| {
-            history_rows(Rows { finished, unsuccessful, in_killed_tasks }, &tally, true).is_ok()
+            history_rows(Rows { finished, unsuccessful, in_killed_tasks }, &tally, 2, true).is_ok()
         };
         assert!(passes([9, 2, 5]));
         assert_eq!([[8, 2, 5], [10, 2, 5], [9, 1, 5], [9, 3, 5], [9, 2, 4]].map(passes), [false; 5]);

@@ -190,7 +190,9 @@ impl<'a> Operator<'a> {
             if self.run.plan.days().is_some() {
                 return Ok(());
             }
-            checks::history_rows(self.history_rows().await?, &self.run.tally(), is_final)
+            let rows = self.history_rows().await?;
+            let failed = self.run.ledger.lock().still_failed();
+            checks::history_rows(rows, &self.run.tally(), failed, is_final)
         };
         eventually(HISTORY_LAG_MAX, compare).await
     }
