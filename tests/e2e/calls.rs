@@ -5,7 +5,9 @@ use crate::common::{Cluster, refusal, task};
 use crate::security::{secure, user};
 use bytes::Bytes;
 use moso_client::calls::{CallReader, Calls, InOrder, NamedMap};
-use moso_client::v1::{Data, TaskSpec};
+use moso_client::proto::call::VALUE_INLINE_BYTES_MAX;
+use moso_client::proto::result::OUTPUT_BYTES_MAX;
+use moso_client::v1::{Data, JobEnd, JobSpec, TaskSpec};
 use moso_client::{Client, Code, Job, JobOutcome, Worker};
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,7 +15,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// With the result, in one chunk of a file, and in several.
-const SIZES: [usize; 3] = [10, 20_000, 3_000_000];
+const SIZES: [usize; 3] = [10, 70_000, 3_000_000];
 
 /// Each call returns its function as often as its argument says. The worker ends when this is dropped.
 fn repeat(client: &Client) -> JoinSet<()> {
@@ -36,13 +38,17 @@ fn arguments() -> Vec<Bytes> {
     SIZES.map(|size| size.to_string().into()).into()
 }
 
-async fn values(client: &Client, jobs: Range<u64>) -> Vec<Data> {
-    let (mut ends, mut values) = (InOrder::new(client), Vec::new());
-    ends.add(jobs);
-    while !ends.is_empty() {
-        values.extend(ends.next().await.unwrap().into_iter().map(|end| end.value.unwrap()));
+async fn ends(client: &Client, jobs: Range<u64>) -> Vec<JobEnd> {
+    let (mut awaited, mut ends) = (InOrder::new(client), Vec::new());
+    awaited.add(jobs);
+    while !awaited.is_empty() {
+        ends.extend(awaited.next().await.unwrap());
     }
-    values
+    ends
+}
+
+async fn values(client: &Client, jobs: Range<u64>) -> Vec<Data> {
+    ends(client, jobs).await.into_iter().map(|end| end.value.unwrap()).collect()
 }
 
 async fn assert_are_repeats(client: &Client, values: Vec<Data>, sizes: &[usize]) {
@@ -75,6 +81,39 @@ async fn only_its_owner_reads_or_deletes_a_value() {
     assert_are_repeats(&ann, all, &SIZES).await;
     ann.delete_file(&large.file).await.unwrap();
     assert_eq!(refusal(ann.read_data(large).await).0, Code::NotFound);
+}
+
+#[tokio::test]
+async fn a_value_travels_with_its_result_up_to_the_limit_and_leaves_the_output_unchanged() {
+    // Releases up to 0.5 stored the value `hello` like this, at the end of the output.
+    let old: &[u8] = b"hello\x00\x05\x00\xffvalue\xfe\x00";
+    let output = Bytes::from([b"o".repeat(OUTPUT_BYTES_MAX - old.len()), old.to_vec()].concat());
+    let cluster = Cluster::single().await;
+    cluster.queue("Q").await;
+    let (client, printed) = (cluster.client.clone(), output.clone());
+    // A job's body is the size of its value. With 0, it returns nothing.
+    let work = Worker::new(&cluster.client).queue("Q").run(move |job: Job| {
+        let (client, outcome) = (client.clone(), JobOutcome::finished().output(printed.clone()));
+        async move {
+            match str::from_utf8(&job.body).unwrap().parse::<usize>().unwrap() {
+                0 => outcome,
+                size => outcome.value(client.store_value(&job, b"x".repeat(size).into()).await.unwrap()),
+            }
+        }
+    });
+    let _worker = JoinSet::from_iter([work]);
+    let sizes = [0, VALUE_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX + 1];
+    let jobs = sizes.map(|size| JobSpec { body: size.to_string().into(), ..JobSpec::default() });
+    let first = cluster.submit(task("Q"), jobs.into()).await.first_job_id;
+
+    let ends = ends(&cluster.client, first..first + 3).await;
+    let are_inline: Vec<_> = ends.iter().map(|end| end.value.as_ref().map(|value| value.file.is_empty())).collect();
+    assert_eq!(are_inline, [None, Some(true), Some(false)]);
+    assert_eq!(ends[0].output, output);
+    for job in first..first + 3 {
+        assert_eq!(cluster.job(job).await.output, output, "job {job}");
+    }
+    assert_are_repeats(&cluster.client, ends.into_iter().filter_map(|end| end.value).collect(), &sizes[1..]).await;
 }
 
 async fn open(cluster: &Cluster) -> NamedMap {

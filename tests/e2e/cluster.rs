@@ -7,6 +7,7 @@ mod damaged_backup;
 mod disk;
 mod failover;
 mod growth;
+mod homes;
 mod machine;
 mod membership;
 mod overload;

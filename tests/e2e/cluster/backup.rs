@@ -83,6 +83,7 @@ async fn make_jobs(cluster: &Cluster) -> (Vec<(Submission, SubmitReply)>, Vec<Le
     let body = |queue: &str, n: usize| JobSpec { body: format!("{queue} {n}").into(), ..JobSpec::default() };
     let mut submissions = Vec::new();
     let submit = async |submission: Submission| {
+        let submission = cluster.spread(submission);
         let reply = cluster.client.submit(submission.clone()).await.unwrap();
         (submission, reply)
     };

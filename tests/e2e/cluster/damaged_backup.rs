@@ -1,7 +1,7 @@
 //! A backup that `create` or `verify` accepts can be restored.
 
 use super::backup::{moso, restored_with};
-use crate::common::{Cluster, task};
+use crate::common::{Cluster, in_shard, task};
 use moso_client::Submission;
 use moso_client::v1::{JobSpec, Steps, TaskSpec};
 use moso_local::LocalOptions;
@@ -61,16 +61,15 @@ async fn a_damaged_table_is_neither_backed_up_nor_verified() {
 }
 
 /// Uploads a file, and submits a plain task or one with steps that needs it. Returns the task and the file.
-async fn submit_with_file(cluster: &Cluster, content: Vec<u8>, is_plain: bool) -> (u64, String, Vec<u8>) {
+async fn submit_with_file(cluster: &Cluster, content: Vec<u8>, is_plain: bool, shard: u16) -> (u64, String, Vec<u8>) {
     let name = cluster.client.put_file(content.clone().into()).await.unwrap().name;
     let files = vec![name.clone()];
-    let reply = if is_plain {
-        cluster.client.submit(Submission::new(TaskSpec { files, ..task("Q") }).array(1)).await
+    let submission = if is_plain {
+        Submission::new(TaskSpec { files, ..task("Q") })
     } else {
-        let work = Submission::new(task("Q")).array(1);
-        cluster.client.submit(work.steps(Steps { files, ..Steps::default() })).await
+        Submission::new(task("Q")).steps(Steps { files, ..Steps::default() })
     };
-    (reply.unwrap().task_id, name, content)
+    (cluster.client.submit(in_shard(submission.array(1), shard)).await.unwrap().task_id, name, content)
 }
 
 #[tokio::test]
@@ -87,14 +86,14 @@ async fn a_backup_has_the_uploads_of_tasks_that_are_submitted_meanwhile() {
     backup("create", &empty).await.json();
 
     let (mut tasks, is_done) = (Vec::new(), Cell::new(false));
-    while tasks.len() < 60 {
-        tasks.push(submit_with_file(&cluster, vec![1], false).await);
+    for shard in (1..=4).cycle().take(60) {
+        tasks.push(submit_with_file(&cluster, vec![1], false, shard).await);
     }
     let submit = async {
-        for n in (0..400).take_while(|_| !is_done.get()) {
+        for n in (0..400_u16).take_while(|_| !is_done.get()) {
             // Some have several chunks.
             let content = vec![n as u8; if n % 7 == 0 { 300_000 } else { 10 }];
-            tasks.push(submit_with_file(&cluster, content, n % 2 == 0).await);
+            tasks.push(submit_with_file(&cluster, content, n % 2 == 0, n / 2 % 4 + 1).await);
         }
     };
     let create = async {

@@ -2,7 +2,7 @@
 
 use super::backup::moso;
 use crate::common::load::Load;
-use crate::common::{self, Cluster, DEADLINE, Program, http, program, result, run, task, until};
+use crate::common::{self, Cluster, DEADLINE, Program, http, in_shard, program, result, run, task, until};
 use moso_client::proto::view::NodeView;
 use moso_client::schedules::ScheduleSpec;
 use moso_client::v1::{JobSpec, Outcome, Selector, TaskSpec};
@@ -206,8 +206,8 @@ async fn a_full_disk_stops_nobody_and_comes_back() {
     let alone = without_retries(cluster.nodes.addrs()[..1].to_vec()).await;
     until("submissions to all shards are taken", async || {
         let mut taken = 0;
-        for _ in 0..30 {
-            taken += usize::from(alone.submit(Submission::new(task("OTHER")).array(1)).await.is_ok());
+        for shard in (1..=6).cycle().take(30) {
+            taken += usize::from(alone.submit(in_shard(Submission::new(task("OTHER")).array(1), shard)).await.is_ok());
         }
         taken == 30
     })

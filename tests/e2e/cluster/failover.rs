@@ -1,7 +1,7 @@
 //! Leaders after a start, submissions without a majority of nodes, and a retry that loses a node. `bench.rs` kills,
 //! pauses and restarts nodes under load.
 
-use crate::common::{Cluster, DEADLINE, task, until};
+use crate::common::{Cluster, DEADLINE, in_shard, task, until};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use moso_client::v1::{ActRequest, CountRequest, Selector, act_request::Action};
@@ -31,8 +31,8 @@ async fn submissions_beyond_those_that_wait_for_a_quorum_are_told_to_come_back()
         ..ClientOptions::default()
     };
     let alone = Client::connect_with([cluster.nodes.addrs()[0].clone()], options).await.unwrap();
-    let submit = |_| alone.submit(Submission::new(task("Q")).job("x"));
-    let mut asked: FuturesUnordered<_> = (0..CROWD).map(submit).collect();
+    let submit = |shard| alone.submit(in_shard(Submission::new(task("Q")).job("x"), shard));
+    let mut asked: FuturesUnordered<_> = (1..=6).cycle().take(CROWD).map(submit).collect();
     let refused = async {
         let mut refused = 0;
         while refused < 100 {

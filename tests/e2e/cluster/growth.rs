@@ -2,8 +2,8 @@
 
 use super::backup::{moso, restored};
 use crate::common::load::Load;
-use crate::common::{Cluster, Program, eventually, program, refusal, run, task, until};
-use moso_client::proto::id::{ShardId, name_shard};
+use crate::common::{Cluster, Program, eventually, in_shard, program, refusal, run, shard_of, task, until};
+use moso_client::proto::homes::Range;
 use moso_client::proto::object::kind;
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{EndedRequest, Selector, Steps, SubmitReply, TaskSpec};
@@ -17,7 +17,7 @@ use tokio::process::Command;
 
 const QUEUE: &str = "still";
 
-/// Adds nodes, and waits until each leads a shard that is open.
+/// Adds nodes, and waits until each leads a shard and the added shards take tasks.
 async fn grow(cluster: &mut Cluster, nodes: u32) {
     while cluster.nodes.nodes() < nodes {
         let node = cluster.nodes.add_node().unwrap();
@@ -25,17 +25,18 @@ async fn grow(cluster: &mut Cluster, nodes: u32) {
         cluster.client.put_object(kind::NODE, &node.to_string(), &object, Some(0)).await.unwrap();
     }
     until("each node leads its part", async || {
-        let status = cluster.client.status().await.unwrap();
-        let open = status.cluster.shards.iter().filter(|shard| status.open_shards.contains(&shard.shard));
-        status.open_shards.contains(&(2 * nodes as u16))
-            && open.map(|shard| shard.leader).collect::<BTreeSet<_>>() == (1..=nodes).collect()
+        let shards = cluster.client.cluster().await.unwrap().shards;
+        shards.len() > 2 * nodes as usize
+            && shards[1..].iter().map(|shard| shard.leader).collect::<BTreeSet<_>>() == (1..=nodes).collect()
     })
     .await;
+    cluster.queue("probe").await;
+    let probe = in_shard(Submission::new(task("probe")).job("x"), 2 * nodes as u16);
+    until("the last shard takes tasks", async || cluster.client.submit(probe.clone()).await.is_ok()).await;
 }
 
-fn in_shard(cluster: &Cluster, shard: u16) -> Submission {
-    let id = name_shard(cluster.client.submission_id(), ShardId(shard));
-    Submission::new(task(QUEUE)).job("x").with_id(id)
+fn job_in_shard(shard: u16) -> Submission {
+    in_shard(Submission::new(task(QUEUE)).job("x"), shard)
 }
 
 async fn with_key(cluster: &Cluster, key: usize) -> u64 {
@@ -99,12 +100,13 @@ async fn nodes_that_join_under_load_get_shards_of_their_own() {
     cluster.queue(QUEUE).await;
     let mut known = Known::make(&cluster).await;
     let mut cursor = cluster.client.list_ended(EndedRequest::default()).await.unwrap().cursor;
-    let (code, message) = refusal(cluster.client.submit(in_shard(&cluster, 7)).await);
+    let (code, message) = refusal(cluster.client.submit(job_in_shard(7)).await);
     assert!(code == Code::Invalid && message.contains("refers to shard 7"), "{message}");
     let load = Load::start(&cluster).await;
     grow(&mut cluster, 5).await;
-    until("the load reaches the added shards", async || load.accepted().iter().any(|r| r.task_id >> 40 > 6)).await;
-    let last = known.add(&cluster, in_shard(&cluster, 10)).await;
+    cluster.move_home(Range::ALL, 9).await;
+    until("the load reaches the added shards", async || load.accepted().iter().any(|r| shard_of(r.task_id) > 6)).await;
+    let last = known.add(&cluster, job_in_shard(10)).await;
     cluster
         .act(Selector { jobs: vec![last.first_job_id], ..Selector::default() }, Action::Kill(Default::default()))
         .await;
@@ -138,7 +140,7 @@ async fn backups_from_before_and_after_are_restored_and_no_number_is_used_twice(
     let mut known = Known::make(&cluster).await;
     back_up(&cluster, &before).await;
     grow(&mut cluster, 4).await;
-    let old = known.add(&cluster, in_shard(&cluster, 8)).await;
+    let old = known.add(&cluster, job_in_shard(8)).await;
     back_up(&cluster, &after).await;
     drop(cluster);
 
@@ -147,7 +149,7 @@ async fn backups_from_before_and_after_are_restored_and_no_number_is_used_twice(
     let mut cluster = restored(&before, "before", 3).await;
     known.0.pop();
     grow(&mut cluster, 4).await;
-    let new = known.add(&cluster, in_shard(&cluster, 8)).await;
+    let new = known.add(&cluster, job_in_shard(8)).await;
     assert!(new.task_id > old.task_id + (1 << 32), "{new:?} after {old:?}");
     known.check(&cluster).await;
 }
@@ -265,12 +267,16 @@ async fn a_client_that_connected_earlier_avoids_a_full_shard() {
     let cluster = Cluster::single().await;
     cluster.queue(QUEUE).await;
     cluster.set("shard_jobs_max", 1_000).await;
+    // Otherwise the home would leave the shard.
+    cluster.set("rebalance", 0).await;
     let earlier = moso_client::Client::connect(cluster.client.addresses()).await.unwrap();
-    let shard_of = |reply: SubmitReply| moso_client::proto::TaskId(reply.task_id).shard().unwrap().0;
-    let full = shard_of(cluster.submit_array(task(QUEUE), 1_000).await);
-    until("the shard is closed", async || !cluster.client.status().await.unwrap().open_shards.contains(&full)).await;
+    let full = shard_of(earlier.submit(Submission::new(task(QUEUE)).array(1_000)).await.unwrap().task_id);
+    until("clients are sent elsewhere", async || {
+        !cluster.client.status().await.unwrap().homes.shards_in(Range::ALL).contains(&full)
+    })
+    .await;
     let submissions = (0..60).map(|_| earlier.submit(Submission::new(task(QUEUE)).job("x")));
     for reply in futures::future::join_all(submissions).await {
-        assert_ne!(shard_of(reply.unwrap()), full);
+        assert_ne!(shard_of(reply.unwrap().task_id), full);
     }
 }

@@ -200,7 +200,7 @@ async fn a_node_that_was_away_for_long_gets_snapshots() {
 async fn leave_waiting(cluster: &Cluster, stage: u32) -> BTreeMap<u64, Vec<u8>> {
     let bodies: Vec<_> = (0..20).map(|job| format!("{stage}/{job} ").repeat(1_000).into_bytes()).collect();
     let submission = bodies.iter().fold(Submission::new(task("waiting")), |all, body| all.job(body.clone()));
-    let first = cluster.client.submit(submission).await.unwrap().first_job_id;
+    let first = cluster.client.submit(cluster.spread(submission)).await.unwrap().first_job_id;
     (first..).zip(bodies).collect()
 }
 

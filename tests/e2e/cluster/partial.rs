@@ -2,22 +2,25 @@
 
 use super::backup::moso;
 use crate::common::{Cluster, DEADLINE, task, until};
+use moso_client::proto::homes::Range;
 use moso_client::proto::object::{ShardTable, kind};
 use moso_client::v1::ListRequest;
 use moso_client::{Client, ClientOptions, Submission};
 use moso_local::LocalOptions;
 use std::time::Duration;
 
-/// Three nodes with one shard each, of which the third is dead.
+/// Three nodes with one shard each, of which the third is dead. Its shard is the home of all queues.
 async fn without_node_3() -> Cluster {
     let mut cluster = Cluster::start_with(LocalOptions { shards: 3, replicas: Some(1), ..Default::default() }).await;
     cluster.queue("Q").await;
     cluster.set("rebalance", 0).await;
+    cluster.move_home(Range::ALL, 3).await;
+    let epoch = cluster.settled_homes().await.0.epoch;
     cluster.nodes.kill(3).unwrap();
     for address in &cluster.nodes.addrs()[..2] {
-        until("its shard is closed", async || {
-            let open = cluster.client.status_at(address, DEADLINE).await.ok().map(|status| status.open_shards);
-            open.is_some_and(|open| !open.is_empty() && !open.contains(&3))
+        until("clients are sent elsewhere", async || {
+            let homes = cluster.client.status_at(address, DEADLINE).await.map(|status| status.homes);
+            homes.is_ok_and(|homes| homes.epoch == epoch && !homes.shards_in(Range::ALL).contains(&3))
         })
         .await;
     }

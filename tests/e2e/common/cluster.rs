@@ -1,7 +1,6 @@
 //! Three nodes and a client.
 
-use super::{DEADLINE, eventually, http};
-use moso_client::proto::id::{TaskId, shard_of_submission};
+use super::{DEADLINE, eventually, http, in_shard, shard_of};
 use moso_client::proto::level::LEVEL;
 use moso_client::proto::object::{Queue, Setting, kind};
 use moso_client::proto::setting::SLOPPY_DISPATCH_PERCENT;
@@ -97,23 +96,20 @@ impl Cluster {
         self.submit_seeded(Submission::new(task).array(jobs)).await
     }
 
-    /// Like a client, this spreads tasks over one shard for each node.
-    async fn submit_seeded(&self, submission: Submission) -> SubmitReply {
-        let spread = self.nodes.shards().min(self.nodes.nodes() as u16);
-        let shard = self.shard_choice.lock().unwrap().random_range(1..=spread);
-        self.submit_to(submission, shard).await
+    /// Spreads tasks over one shard for each node, as in a busy cluster.
+    pub fn spread(&self, submission: Submission) -> Submission {
+        let shards = self.nodes.shards().min(self.nodes.nodes() as u16);
+        in_shard(submission, self.shard_choice.lock().unwrap().random_range(1..=shards))
     }
 
-    async fn submit_to(&self, submission: Submission, shard: u16) -> SubmitReply {
-        let mut ids = std::iter::repeat_with(|| Submission::new(TaskSpec::default()).id());
-        let id = ids.find(|id| shard_of_submission(id, self.nodes.shards()).0 == shard).unwrap();
-        self.client.submit(submission.with_id(id)).await.unwrap()
+    async fn submit_seeded(&self, submission: Submission) -> SubmitReply {
+        self.client.submit(self.spread(submission)).await.unwrap()
     }
 
     /// Submits to another shard than that of a task.
     pub async fn submit_apart(&self, task: TaskSpec, jobs: u32, from: u64) -> SubmitReply {
-        let next = TaskId(from).shard().unwrap().0 % self.nodes.shards() + 1;
-        self.submit_to(Submission::new(task).array(jobs), next).await
+        let next = shard_of(from) % self.nodes.shards() + 1;
+        self.client.submit(in_shard(Submission::new(task).array(jobs), next)).await.unwrap()
     }
 
     pub async fn session(&self, worker: &str) -> Session {

@@ -1,6 +1,6 @@
 //! Submitters and workers that keep a cluster busy, and a check that every job ended exactly once.
 
-use super::{Cluster, DEADLINE, task, until};
+use super::{Cluster, DEADLINE, in_shard, task, until};
 use futures::StreamExt;
 use moso_client::v1::{Selector, SubmitReply};
 use moso_client::{Client, Job, JobOutcome, Submission, Worker, WorkerHandle, WorkerReport};
@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::task::JoinHandle;
 
-const SUBMITTERS: usize = 2;
 const WORKERS: usize = 3;
 const SLOTS: usize = 20;
 /// One task in this many is an array.
@@ -44,9 +43,10 @@ impl Load {
             submitters: Vec::new(),
             workers: Vec::new(),
         };
-        for _ in 0..SUBMITTERS {
+        // One submitter follows the queue's home. The other gives every shard work, so that any fault hits some.
+        for shards in [None, Some(cluster.nodes.shards())] {
             let (stop, accepted) = (load.stop.clone(), load.accepted.clone());
-            load.submitters.push(tokio::spawn(submit(cluster.client.clone(), stop, accepted, body_bytes)));
+            load.submitters.push(tokio::spawn(submit(cluster.client.clone(), shards, stop, accepted, body_bytes)));
         }
         for number in 0..WORKERS {
             let worker =
@@ -115,8 +115,15 @@ impl Load {
     }
 }
 
-/// Submits until it is told to stop. The client retries by itself, so any error is a failure.
-async fn submit(client: Client, stop: Arc<AtomicBool>, accepted: Arc<Mutex<Vec<SubmitReply>>>, body_bytes: usize) {
+/// Submits until it is told to stop, to the first `shards` in turn or else to the queue's home. The client retries by
+/// itself, so any error is a failure.
+async fn submit(
+    client: Client,
+    shards: Option<u16>,
+    stop: Arc<AtomicBool>,
+    accepted: Arc<Mutex<Vec<SubmitReply>>>,
+    body_bytes: usize,
+) {
     let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
         number += 1;
@@ -124,6 +131,11 @@ async fn submit(client: Client, stop: Arc<AtomicBool>, accepted: Arc<Mutex<Vec<S
         let submission = match number % ARRAY_EVERY {
             0 => submission.array(TASK_JOBS),
             _ => (0..TASK_JOBS).fold(submission, |s, job| s.job(format!("job {job:<body_bytes$}"))),
+        };
+        let submission = match shards {
+            // Each shard gets both kinds of task.
+            Some(shards) => in_shard(submission, (number / ARRAY_EVERY % u64::from(shards)) as u16 + 1),
+            None => submission,
         };
         let first = client.submit(submission.clone()).await.unwrap();
         if number % 5 == 0 {

@@ -2,13 +2,16 @@
 
 pub mod browser;
 mod cluster;
+mod homes;
 pub mod http;
 pub mod load;
 mod program;
+mod shards;
 pub mod tunnel;
 
 pub use cluster::Cluster;
 pub use program::{Program, Run, checkout, installed, oidc_provider, program, run};
+pub use shards::{in_shard, shard_of};
 
 use moso_client::v1::{
     ErrorPair, Heartbeat, JobResult, JobSpec, JobView, Lease, LeaseRequest, Measures, Outcome, RetryPolicy, TaskSpec,

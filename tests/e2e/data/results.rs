@@ -145,11 +145,11 @@ async fn the_files_of_a_job_without_outputs_are_kept() {
     let site = Site::with(0).await;
     let _worker = site.worker();
     // The archive of the first job travels with its result, and that of the second is a stored file.
-    site.write("work/fit.sh", "mkdir plots; head -c ${MOSO_ARRAY_INDEX}0001 /dev/urandom > plots/a; touch $TMPDIR/t");
+    site.write("work/fit.sh", "mkdir plots; head -c ${MOSO_ARRAY_INDEX}00001 /dev/urandom > plots/a; touch $TMPDIR/t");
     let task = site.submit("--queue Q --count 2 --send fit.sh", &["sh", "fit.sh"]).await;
     assert_eq!(site.cluster.ended_task(task).await.state, "done");
     assert!(site.line(&format!("wait {task}")).await.stderr.contains("moso data get"));
     let run = site.line(&format!("data get {task} @/copy")).await;
     assert!(run.stdout.contains("2 files"), "{run:?}");
-    assert_eq!([0, 1].map(|job| site.path(&format!("copy/{job}/plots/a")).metadata().unwrap().len()), [1, 10_001]);
+    assert_eq!([0, 1].map(|job| site.path(&format!("copy/{job}/plots/a")).metadata().unwrap().len()), [1, 100_001]);
 }

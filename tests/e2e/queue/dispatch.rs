@@ -1,7 +1,6 @@
 //! Which worker gets which job, and what `explain` says of those that none gets.
 
-use crate::common::{Cluster, refusal, report, result, take, takes_nothing, task, until};
-use moso_client::proto::id::shard_of_submission;
+use crate::common::{Cluster, in_shard, refusal, report, result, take, takes_nothing, task, until};
 use moso_client::proto::object::{LIMIT, Queue, User, kind};
 use moso_client::v1::{JobSpec, LeaseRequest, ListRequest, Needs, Outcome, TaskSpec};
 use moso_client::{Code, JobOutcome, SessionOptions, Submission, Turn, Worker};
@@ -108,7 +107,7 @@ async fn a_whole_task_for_which_a_worker_waits_is_leased_with_its_submission() {
     let shards = async || cluster.client.cluster().await.unwrap().shards;
     let before: u64 = shards().await.iter().map(|shard| shard.commit).sum();
     for tasks in 1..=TASKS {
-        cluster.client.submit(Submission::new(task("Q")).jobs(vec![JobSpec::default(); 5])).await.unwrap();
+        cluster.submit(task("Q"), vec![JobSpec::default(); 5]).await;
         until("its jobs are leased", async || leased.load(Ordering::SeqCst) == 5 * tasks).await;
     }
     until("the nodes have counted them", async || {
@@ -233,9 +232,8 @@ async fn ten_jobs_in_one_shard_have_their_turn_beside_thousands_in_all() {
     let cluster = Cluster::start().await;
     cluster.queue("Q").await;
     let submit = async |owner: &str, shard: u16, jobs: u32| {
-        let spec = || Submission::new(TaskSpec { owner: owner.into(), ..task("Q") }).array(jobs);
-        let here = std::iter::repeat_with(spec).find(|s| shard_of_submission(&s.id(), 6).0 == shard).unwrap();
-        cluster.client.submit(here).await.unwrap().task_id
+        let submission = Submission::new(TaskSpec { owner: owner.into(), ..task("Q") }).array(jobs);
+        cluster.client.submit(in_shard(submission, shard)).await.unwrap().task_id
     };
     for shard in 1..=6 {
         submit("ann", shard, 2_000).await;

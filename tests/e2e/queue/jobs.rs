@@ -134,3 +134,33 @@ async fn lists_are_complete_for_any_page_size() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn point_reads_and_uploads_do_not_write_the_state() {
+    let cluster = Cluster::single().await;
+    cluster.queue("Q").await;
+    let (client, mut session) = (&cluster.client, cluster.session("wn1").await);
+    let state_writes = async || client.cluster().await.unwrap().nodes[0].state_writes;
+    let (began, before) = (std::time::Instant::now(), state_writes().await);
+    for round in 0..40_u8 {
+        let body = vec![round; 1_000];
+        let reply = cluster.submit(task("Q"), vec![JobSpec { body: body.clone().into(), ..JobSpec::default() }]).await;
+        assert_eq!(client.job_with_body(reply.first_job_id).await.unwrap().body, body);
+        let lease = take(&mut session, "Q", 1).await.remove(0);
+
+        // Some files have several chunks.
+        let content = vec![round; if round % 10 == 0 { 300_000 } else { 5_000 }];
+        let name = client.put_result_file(lease.job_id, lease.attempt, content.clone().into()).await.unwrap().name;
+        assert_eq!(client.get_file(&name, 0, content.len() as u64).await.unwrap(), content);
+        assert_eq!(client.files_of(reply.task_id).await.unwrap().len(), 1);
+
+        report(&mut session, vec![result(&lease, Outcome::Finished)]).await;
+        let job = client.job_with_body(lease.job_id).await.unwrap();
+        assert_eq!((job.state.as_str(), job.body.len()), ("finished", 0));
+        assert_eq!(cluster.task(reply.task_id).await.state, "done");
+    }
+    let writes = state_writes().await - before;
+    // Each shard and the meta group write every two seconds. As much again is allowed for background work.
+    let periodic = (u64::from(cluster.nodes.shards()) + 1) * (began.elapsed().as_secs() / 2 + 1);
+    assert!(writes <= 2 * periodic, "{writes} writes in {:?}", began.elapsed());
+}

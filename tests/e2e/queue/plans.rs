@@ -1,10 +1,10 @@
 //! Tasks that wait for others, and tasks that let a few jobs run first.
 
 use crate::common::{
-    Cluster, Run, counts, failure, program, refused, report, result, retry, run, take, takes_nothing, task, until,
+    Cluster, Run, counts, failure, in_shard, program, refused, report, result, retry, run, take, takes_nothing, task,
+    until,
 };
 use crate::workers::worker;
-use moso_client::proto::id::shard_of_submission;
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{ExtendRequest, JobResult, Outcome, Plan, Release, Selector, TaskCause, TaskSpec, WaitCause};
 use moso_client::{Code, Submission};
@@ -22,7 +22,7 @@ fn of(task: u64) -> Selector {
 
 async fn submit(cluster: &Cluster, jobs: u32, plan: Plan) -> u64 {
     let task = TaskSpec { retry: retry(1, 0), ..task("Q") };
-    cluster.client.submit(Submission::new(task).array(jobs).plan(plan)).await.unwrap().task_id
+    cluster.client.submit(cluster.spread(Submission::new(task).array(jobs).plan(plan))).await.unwrap().task_id
 }
 
 fn after(task: u64) -> Plan {
@@ -104,8 +104,7 @@ async fn a_chain_over_three_shards_goes_on_without_a_node() {
     let mut chain: Vec<u64> = Vec::new();
     for shard in 1..=3 {
         // These shards are led by different nodes.
-        let spec = || Submission::new(TaskSpec { retry: retry(3, 0), ..task("Q") }).array(2);
-        let here = std::iter::repeat_with(spec).find(|s| shard_of_submission(&s.id(), 6).0 == shard).unwrap();
+        let here = in_shard(Submission::new(TaskSpec { retry: retry(3, 0), ..task("Q") }).array(2), shard);
         let plan = chain.last().map_or_else(Plan::default, |&last| after(last));
         chain.push(cluster.client.submit(here.plan(plan)).await.unwrap().task_id);
     }

@@ -117,7 +117,8 @@ async fn more_callers_wait_for_tasks_than_a_connection_has_streams() {
     let cluster = Cluster::single().await;
     cluster.queue("Q").await;
     let client = &cluster.client;
-    let tasks = try_join_all((0..1_500).map(|_| client.submit(Submission::new(task("Q")).array(1)))).await.unwrap();
+    let submit = |shard| client.submit(crate::common::in_shard(Submission::new(task("Q")).array(1), shard));
+    let tasks = try_join_all((1..=6).cycle().take(1_500).map(submit)).await.unwrap();
     let mut watches: Vec<_> = tasks.iter().map(|task| client.watch_task(task.task_id)).collect();
     let views = try_join_all(watches.iter_mut().map(|watch| watch.try_next())).await.unwrap();
     assert!(views.iter().all(|view| view.as_ref().is_some_and(|view| view.ended_ms == 0)));

@@ -1,7 +1,7 @@
 //! Work that its owners kill, hold, let expire or run again, while queues pause, workers die and nodes are killed:
 //! every job ends as its owner asked, and its history says why.
 
-use crate::common::{Cluster, now_ms, retry, task, until};
+use crate::common::{Cluster, in_shard, now_ms, retry, task, until};
 use futures::future::ready;
 use futures::{StreamExt, stream};
 use moso_client::proto::object::{Queue, QueueState};
@@ -107,13 +107,13 @@ async fn work(client: &Client) {
 }
 
 /// Submits a task, does what its owner does to it, and waits for its end. Returns its jobs.
-async fn own(client: &Client, wish: Wish) -> Vec<(Wish, u64)> {
+async fn own(client: &Client, wish: Wish, shard: u16) -> Vec<(Wish, u64)> {
     let submission = Submission::new(wish.task());
     let submission = match wish {
         Wish::Fail => submission.jobs((0..TASK_JOBS).map(fails_or_waits).collect()),
         _ => submission.array(TASK_JOBS),
     };
-    let reply = client.submit(submission).await.unwrap();
+    let reply = client.submit(in_shard(submission, shard)).await.unwrap();
     let task = reply.task_id;
     match wish {
         Wish::Kill => act(client, task, Action::Kill(Kill { code: 9 })).await,
@@ -178,8 +178,8 @@ async fn every_job_ends_as_its_owner_asked() {
     cluster.short_lease_queue(QUEUE).await;
     let client = &cluster.client.clone();
     let jobs = std::env::var(JOBS_VARIABLE).map_or(JOBS, |jobs| jobs.parse().unwrap());
-    let wishes = WISHES.into_iter().cycle().take((jobs / TASK_JOBS) as usize);
-    let owners = stream::iter(wishes).map(|wish| own(client, wish)).buffer_unordered(OWNERS).concat();
+    let wishes = WISHES.into_iter().cycle().zip((1..=6).cycle()).take((jobs / TASK_JOBS) as usize);
+    let owners = stream::iter(wishes).map(|(wish, shard)| own(client, wish, shard)).buffer_unordered(OWNERS).concat();
     let jobs = tokio::select! {
         jobs = owners => jobs,
         () = work(client) => unreachable!("workers run until the owners have what they want"),

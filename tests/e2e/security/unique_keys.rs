@@ -1,7 +1,7 @@
 //! A unique key belongs to its owner. The other rules are tested in `node/queue/scripts`.
 
 use super::{own, secure, user};
-use crate::common::{failure, refusal, report, result, retry, take_one};
+use crate::common::{failure, in_shard, refusal, report, result, retry, take_one};
 use moso_client::v1::{JobResult, Outcome, Selector, TaskSpec, TraceContext};
 use moso_client::{Code, Submission};
 
@@ -16,8 +16,9 @@ async fn a_unique_key_is_private_and_held_until_its_task_ends() {
     let spec = TaskSpec { unique_key: "cat.png".into(), trace_context, retry: retry(1, 0), ..own("Q") };
     let submission = || Submission::new(spec.clone()).job("x");
 
-    // The submission IDs lead to different shards.
-    let replies = futures::future::try_join_all((0..20).map(|_| anna.submit(submission()))).await.unwrap();
+    // The key decides, although the submission IDs name different shards.
+    let racing = (1..=6).cycle().take(20).map(|shard| anna.submit(in_shard(submission(), shard)));
+    let replies = futures::future::try_join_all(racing).await.unwrap();
     let task = replies[0].task_id;
     assert!(replies.iter().all(|reply| reply.task_id == task), "{replies:?}");
     assert_eq!(replies.iter().filter(|reply| !reply.duplicate).count(), 1);

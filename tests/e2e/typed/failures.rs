@@ -52,6 +52,7 @@ async fn moso(cluster: &Cluster, line: &str) -> String {
 async fn owners_group_retry_and_delete_their_failures_and_others_cannot() {
     let cluster = secure().await;
     cluster.queue("app").await;
+    cluster.set_homes("app", &[1, 2, 3]).await;
     let queue = user(&cluster, "ann", &[], &["submitter", "worker:app"]).await.queue("app");
     let jobs = fail(&queue, &["secret order 1", "secret order 2", "declined"]).await;
     let [(largest, 2), (_, 1)] = &groups(&queue).await[..] else { panic!("expected two groups") };
@@ -162,6 +163,7 @@ async fn deletion_spares_a_large_array_with_a_job_in_another_queue_and_does_not_
 async fn an_owner_at_the_limit_of_live_jobs_does_not_hold_up_the_retries_of_others() {
     let cluster = secure().await;
     cluster.queue("app").await;
+    cluster.set_homes("app", &[1, 2, 3]).await;
     for name in ["bob", "ann"] {
         fail(&user(&cluster, name, &[], &["submitter", "worker:app"]).await.queue("app"), &["declined"; 12]).await;
     }
@@ -177,6 +179,7 @@ async fn an_owner_at_the_limit_of_live_jobs_does_not_hold_up_the_retries_of_othe
 async fn a_full_quota_of_payloads_stops_only_the_submissions_of_its_owner() {
     let cluster = secure().await;
     cluster.queue("app").await;
+    cluster.set_homes("app", &[1, 2, 3]).await;
     cluster.set("user_failed_mib", 1).await;
     let queue = user(&cluster, "ann", &[], &["submitter"]).await.queue("app");
     // Different keys spread the jobs over the shards.

@@ -4,7 +4,7 @@
 mod attack;
 mod fuzz;
 mod history;
-mod membership;
+mod seeds;
 mod simulate;
 
 use clap::Parser;
@@ -13,7 +13,10 @@ use std::process::ExitCode;
 #[derive(Parser)]
 enum Command {
     Simulate(simulate::Options),
-    Membership(membership::Options),
+    /// Try the rules that move and repair replicas, under random faults.
+    Membership(seeds::Options),
+    /// Try the rules that keep keys and repeats unique while homes move, under random faults.
+    Homes(seeds::Options),
     Fuzz(fuzz::Options),
     Attack(attack::Options),
     History(history::Options),
@@ -22,7 +25,8 @@ enum Command {
 fn main() -> ExitCode {
     let passed = match Command::parse() {
         Command::Simulate(options) => Ok(simulate::run(&options)),
-        Command::Membership(options) => Ok(membership::run(&options)),
+        Command::Membership(options) => Ok(seeds::run(&options, |seed| moso_sim::membership::run(seed).err())),
+        Command::Homes(options) => Ok(seeds::run(&options, |seed| moso_sim::homes::run(seed).err())),
         Command::Fuzz(options) => fuzz::run(&options),
         Command::Attack(options) => attack::run(&options).map(|()| true),
         Command::History(options) => history::run(&options).map(|()| true),

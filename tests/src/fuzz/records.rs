@@ -8,7 +8,7 @@ use moso_queue::machine::check;
 use moso_queue::records::command::{Command, EntryBuilder, read_entry};
 use moso_queue::{Effects, Machine};
 
-pub(super) const KINDS: [&str; 27] = [
+pub(super) const KINDS: [&str; 29] = [
     "job",
     "task",
     "class",
@@ -36,6 +36,8 @@ pub(super) const KINDS: [&str; 27] = [
     "index_total",
     "merge_group",
     "ended_rest",
+    "home",
+    "claim",
 ];
 
 /// Reads the bytes as the sample `name`. Each value has one encoding.

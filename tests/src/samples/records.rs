@@ -61,6 +61,8 @@ pub(super) fn read_record(what: &str, bytes: &[u8]) -> Result<Value, String> {
         "notices" => read_row::<moso_queue::records::notice::Notices>(bytes),
         "blob" => read_row::<moso_queue::records::blob::Blob>(bytes),
         "retention" => read_row::<moso_queue::records::retention::Retention>(bytes),
+        "home" => read_row::<moso_queue::records::home::Home>(bytes),
+        "claim" => read_row::<moso_queue::records::home::Claim>(bytes),
         "input_file" => read_row::<moso_queue::records::plan::feed::InputFile>(bytes),
         "job_slice" => read_row::<moso_queue::records::plan::feed::JobSlice>(bytes),
         "pending_outputs" => read_row::<moso_queue::records::rows::PendingOutputs>(bytes),

@@ -12,7 +12,8 @@
 use super::{continue_work, verify};
 use crate::common::{Cluster, counts, eventually, http, take};
 use crate::panda::files::update;
-use moso_client::JobKind;
+use moso_client::v1::TaskSpec;
+use moso_client::{JobKind, Submission};
 use moso_needs::needs;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -49,12 +50,25 @@ async fn its_work_goes_on_in_place_and_after_a_restore() {
 async fn typed_jobs_are_whole(cluster: &Cluster) {
     let finished = cluster.client.queue("done").job::<Echo>(FINISHED).await.unwrap();
     assert_eq!(finished.output().await.unwrap(), "hello");
-    assert_eq!(cluster.task(FIRST_WAITING - 1).await.unique_key, "key0");
-    for lease in take(&mut cluster.session("w").await, "typed", 600).await {
+    let leases = take(&mut cluster.session("w").await, "typed", 600).await;
+    for lease in &leases {
         // Each job has a task, which takes a number too.
         let text = format!("{:04}", (lease.job_id - FIRST_WAITING) / 2).repeat(1_500);
         assert!(lease.body == json!(text).to_string(), "job {} has another body", lease.job_id);
     }
+    the_key_is_still_held(cluster, &leases[0].body_type).await;
+}
+
+async fn the_key_is_still_held(cluster: &Cluster, body_type: &str) {
+    let holder = cluster.task(FIRST_WAITING - 1).await;
+    assert_eq!(holder.unique_key, "key0");
+    let (owner, unique_key) = (holder.owner, holder.unique_key);
+    let spec = TaskSpec { owner, unique_key, body_type: body_type.into(), ..crate::common::task("typed") };
+    // The ID must have the time of the node, whose clock is set back.
+    let mut id = [7; 16];
+    id[..6].copy_from_slice(&cluster.client.status().await.unwrap().time_ms.to_be_bytes()[2..]);
+    let again = cluster.client.submit(Submission::new(spec).job("x").with_id(id)).await.unwrap();
+    assert_eq!((again.duplicate, again.task_id), (true, FIRST_WAITING - 1));
 }
 
 async fn the_schedule_fires(cluster: &Cluster) {

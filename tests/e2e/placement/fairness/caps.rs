@@ -2,10 +2,10 @@
 
 use super::ways::amendment;
 use super::{Caller, Site, own, says};
-use crate::common::{eventually, report, result, take, take_one, takes_nothing, until};
-use moso_client::Session;
+use crate::common::{eventually, in_shard, report, result, take, take_one, takes_nothing, until};
 use moso_client::proto::object::kind;
 use moso_client::v1::{Lease, Needs, Outcome, StepChange, TaskSpec};
+use moso_client::{Session, Submission};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -43,11 +43,12 @@ async fn a_user_is_one_object(site: &Site) {
     }
 }
 
-/// Submits tasks of one job, so that these are in several shards.
+/// Submits tasks of one job to the shards in turn.
 async fn scatter(who: &Caller, task: TaskSpec, tasks: usize) -> Vec<u64> {
     let mut jobs = Vec::new();
-    for _ in 0..tasks {
-        jobs.push(who.submit(task.clone(), 1).await.unwrap().first_job_id);
+    for shard in (1..=6).cycle().take(tasks) {
+        let submission = in_shard(Submission::new(task.clone()).array(1), shard);
+        jobs.push(who.client.submit(submission).await.unwrap().first_job_id);
     }
     jobs
 }

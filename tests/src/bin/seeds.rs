@@ -1,6 +1,5 @@
-//! Runs seeds of the membership test.
+//! Runs seeds of a simulation.
 
-/// Try the rules that move and repair replicas, under random faults.
 #[derive(clap::Args)]
 pub struct Options {
     /// Number of seeds.
@@ -11,9 +10,9 @@ pub struct Options {
     from: u64,
 }
 
-/// Returns whether all seeds passed.
-pub fn run(&Options { seeds, from }: &Options) -> bool {
-    let failures = (from..from + seeds).filter_map(|seed| moso_sim::membership::run(seed).err());
+/// Returns whether all seeds passed. `failure` runs one.
+pub fn run(&Options { seeds, from }: &Options, failure: impl Fn(u64) -> Option<String>) -> bool {
+    let failures = (from..from + seeds).filter_map(failure);
     let failures = failures.inspect(|failure| println!("{failure}")).count();
     println!("{failures} of {seeds} seeds failed");
     failures == 0
