@@ -1,4 +1,4 @@
-//! Runs the protocol of [homes](moso_queue::leader::homes) over this node's router.
+//! Runs the protocol of [homes] over this node's router.
 
 pub mod controller;
 
