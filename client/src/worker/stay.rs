@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 /// right for a queue that is split over many.
 const STAY_MIN: Duration = Duration::from_secs(1);
 const STAY_MAX: Duration = Duration::from_secs(180);
-/// How long a node that has not answered is left alone. A firewall may hide it for good.
+/// How long a node that has not answered is left alone. A firewall may hide it permanently.
 const UNREACHED_PAUSE: Duration = Duration::from_secs(180);
 
 #[derive(Default)]
