@@ -16,6 +16,8 @@ const BALANCE_MS: u64 = 5_000;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Standing {
     pub is_connected: bool,
+    /// Its machine refuses connections, so its process has ended.
+    pub has_ended: bool,
     /// It is not stopping, its disk is neither full nor hung, and its replica is not damaged.
     pub may_lead: bool,
     pub is_preferred: bool,
@@ -54,11 +56,13 @@ pub struct Leadership {
     balance_at_ms: u64,
     /// The replica's term at the last tick.
     term: u64,
+    /// The leader because of whose end this replica has campaigned. If it turns out to lead still, it is left alone.
+    doubted: Option<u64>,
 }
 
 impl Leadership {
     pub fn new(replica: &Replica, now_ms: u64) -> Self {
-        Leadership { look_at_ms: now_ms, balance_at_ms: now_ms + BALANCE_MS, term: replica.term() }
+        Leadership { look_at_ms: now_ms, balance_at_ms: now_ms + BALANCE_MS, term: replica.term(), doubted: None }
     }
 
     /// Called after each tick of the replica. `standing` describes a voter, given its replica id.
@@ -71,6 +75,9 @@ impl Leadership {
     ) -> Option<Action> {
         if duty == Duty::Resign && replica.step_down() {
             return Some(Action::SteppedDown);
+        }
+        if self.replace_ended_leader(replica, duty, &standing) {
+            return Some(Action::Campaigned);
         }
         let is_new_term = std::mem::replace(&mut self.term, replica.term()) != self.term;
         if replica.awaits_election() || is_new_term && replica.leader().is_none() {
@@ -106,6 +113,22 @@ impl Leadership {
         } else {
             None
         }
+    }
+
+    /// Campaigns without waiting for the election timeout. Every follower does, because a pre-candidate also grants
+    /// pre-votes, and only those with the longest log can win. A follower that still hears the leader refuses.
+    fn replace_ended_leader(&mut self, replica: &mut Replica, duty: Duty, standing: impl Fn(u64) -> Standing) -> bool {
+        self.doubted = self.doubted.filter(|peer| standing(*peer).has_ended);
+        let leader = replica.leader().filter(|leader| *leader != replica.peer() && Some(*leader) != self.doubted);
+        let Some(leader) = leader.filter(|leader| standing(*leader).has_ended) else { return false };
+        let voters = Voters::new(replica, matches!(duty, Duty::Yield | Duty::Resign), standing);
+        if !voters.fit.contains(&replica.peer()) {
+            replica.forget_leader();
+            self.doubted = Some(leader);
+            return false;
+        }
+        self.doubted = replica.campaign().is_ok().then_some(leader);
+        self.doubted.is_some()
     }
 
     fn balance(&mut self, replica: &mut Replica, duty: Duty, voters: &Voters, now_ms: u64) -> Option<Action> {

@@ -13,7 +13,8 @@ const PROBE_MS: u64 = 400;
 /// election timeout. The rest allows for clocks of different speed.
 ///
 /// The lease controls only how a leader treats workers: it expires leases and answers heartbeats. It does not protect
-/// data, because a follower that restarts forgets its promise. Data relies on the log.
+/// data, because a follower forgets its promise when it restarts, or when the leader's machine refuses connections. Data
+/// relies on the log.
 ///
 /// All times are milliseconds of one monotonic clock, provided by the owner.
 #[derive(Debug)]

@@ -47,6 +47,11 @@ impl Replica {
         self.raw.campaign().map_err(|_| self.busy("Raft did not start an election"))
     }
 
+    /// Lets this follower vote for another replica before the election timeout has passed.
+    pub(crate) fn forget_leader(&mut self) {
+        self.raw.raft.leader_id = raft::INVALID_ID;
+    }
+
     /// Campaign after exactly `election_ticks` plus this many; `None` lets the replica choose. For simulations.
     ///
     /// # Panics
