@@ -13,6 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 const HOT: u32 = 700;
 /// The thread that takes it must be less busy by this much. A smaller difference would not pay for the move.
 const GAP: u32 = 200;
+/// That difference times the number of looks for which it has lasted. Each move disturbs the load for a moment, so a
+/// small difference must last long enough to be more than that.
+const GAP_LOOKS: u32 = 1_400;
 /// Two homes join if their threads have together been less busy than this. It is far below [`HOT`], so they stay joined.
 const QUIET: u32 = 400;
 /// Number of looks for which they must have been, and for which nothing else must have moved.
@@ -172,11 +175,21 @@ impl<'a> Look<'a> {
             return None;
         }
         let has_room = |look: &Self, led: &Led| {
-            let is_free = led.has_idle_cores && led.busy + GAP <= lasting && !look.chosen.contains(&led.thread);
+            let is_free = led.has_idle_cores && look.gap(home, led).is_some() && !look.chosen.contains(&led.thread);
             is_free && look.burden(led) <= look.burden(home)
         };
         let to = self.target(has_room)?;
-        Some((self.part(home.shard, u64::from((lasting - to.busy) * 500 / lasting))?, to.shard))
+        Some((self.part(home.shard, u64::from(self.gap(home, &to)? * 500 / lasting))?, to.shard))
+    }
+
+    /// How much less busy another thread has been than the home's in each of the last looks, if that justifies a move.
+    fn gap(&self, home: &Led, other: &Led) -> Option<u32> {
+        let looks = self.history.get(&home.thread)?.iter().zip(self.history.get(&other.thread)?);
+        let least = looks.scan(u32::MAX, |least, (own, others)| {
+            *least = own.saturating_sub(*others).min(*least);
+            Some(*least)
+        });
+        least.take_while(|gap| *gap >= GAP).zip(1..).find(|(gap, looks)| gap * looks >= GAP_LOOKS).map(|(gap, _)| gap)
     }
 
     /// The end of one of a shard's ranges that brings about this many thousandths of its work. Queues stay whole if possible.

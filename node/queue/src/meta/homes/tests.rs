@@ -66,12 +66,24 @@ impl Cluster {
 fn one_queue_spreads_over_all_nodes_and_comes_back_when_it_is_quiet() {
     let mut cluster = Cluster::new(12, &["one"]);
     assert_eq!(cluster.run(100, 650), 0);
-    cluster.run(30, 9_000);
+    cluster.run(60, 9_000);
     assert_eq!(cluster.used().len(), 12);
     assert!(cluster.led.iter().all(|led| (550..1_000).contains(&led.busy)), "{:?}", cluster.led);
     assert_eq!(cluster.run(200, 9_000), 0, "it is stable");
     cluster.run(12 * (QUIET_LOOKS + 1), 300);
     assert_eq!(cluster.homes().ranges.len(), 1);
+}
+
+#[test]
+fn busy_homes_do_not_follow_the_noise_of_their_load() {
+    let mut cluster = Cluster::new(3, &["one"]);
+    cluster.run(60, 2_700);
+    let view = MetaView::new(&cluster.meta).unwrap();
+    for look in 0..100 {
+        let dips = look / 3 % 3;
+        cluster.led.iter_mut().for_each(|led| led.busy = if led.thread.0 == dips { 650 } else { 1_000 });
+        assert_eq!(cluster.planner.look(&view, &cluster.led, cluster.samples.clone()), []);
+    }
 }
 
 #[test]
