@@ -28,13 +28,7 @@ pub fn load_machine(shard: u16, store: &StateStore) -> Result<Machine, Error> {
         machine.load_task(seq, copy(bytes), body).map_err(|e| damaged_record(shard, seq, &e))
     })?;
     store.for_each_job(|seq, bytes| machine.load_job(seq, copy(bytes)).map_err(|e| damaged_record(shard, seq, &e)))?;
-    store.for_each_dedup(|submission, bytes| {
-        let record = bytes.try_into().map_err(|_| Error::Damaged {
-            shard,
-            what: "submission",
-            at: 0,
-            reason: format!("expected 16 bytes, found {}", bytes.len()),
-        })?;
+    store.for_each_dedup(|submission, record| {
         machine.load_submission(submission, record);
         Ok(())
     })?;

@@ -5,7 +5,7 @@
 //!        01 | seq u64           live job
 //!        02 | seq u64           live task
 //!        03 | id u32            class
-//!        04 | submission 16 B   submission that is recognised when repeated
+//!        04 | submission 16 B   submissions from this one on that are recognised when repeated (`state/submissions.rs`)
 //!        05 | kind u8           the machine's small records
 //!        07 | day u16 | seq u64 ended job or array whose body is kept, because it may run again
 //!        08 | segment u64       how much of a log segment the bodies use (`state/bodies/held.rs`)

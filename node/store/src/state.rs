@@ -36,6 +36,7 @@ mod salvage;
 mod scan;
 mod series;
 mod spared;
+mod submissions;
 
 pub use archive::HistoryRow;
 pub use batch::StateBatch;
@@ -244,7 +245,7 @@ impl StateStore {
     pub fn writer_for(&self, bytes: usize) -> StateBatch<'_> {
         StateBatch {
             writes: WriteBatch::with_capacity_bytes(bytes),
-            dedup_below: self.known.lock().dedup_below,
+            submissions: Default::default(),
             run: None,
             edits: bodies::Edits::new(self),
             series: series::SeriesEdits::new(&self.series),
@@ -271,10 +272,11 @@ impl StateStore {
             // Written only now, so that the empty store of a joining replica has nothing to flush when it is replaced.
             self.check_format(false)?;
         }
-        let (writes, dedup_below, hot) = (&mut batch.writes, batch.dedup_below, batch.hot);
+        let (writes, hot) = (&mut batch.writes, batch.hot);
         self.erase_logs(&batch.erased, writes)?;
         let mut known = self.known.lock();
         let deleted = self.unpack(&batch.deleted, writes)?;
+        let dedup_below = self.edit_submissions(std::mem::take(&mut batch.submissions), known.dedup_below, writes)?;
         match (&known.applied, conf_state) {
             (None, None) => {
                 return Err(Error::contract(self.shard, "the first commit has no configuration"));
@@ -337,10 +339,6 @@ impl StateStore {
 
     pub fn for_each_class(&self, f: impl FnMut(u32, &[u8]) -> Result<()>) -> Result<()> {
         self.for_each(keys::PREFIX_CLASS, "class key", |key| Some(u32::from_be_bytes(key.try_into().ok()?)), f)
-    }
-
-    pub fn for_each_dedup(&self, f: impl FnMut([u8; 16], &[u8]) -> Result<()>) -> Result<()> {
-        self.for_each(keys::PREFIX_DEDUP, "submission key", |key| key.try_into().ok(), f)
     }
 
     fn for_each<K>(

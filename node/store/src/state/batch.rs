@@ -25,8 +25,7 @@ pub(super) enum Table {
 /// Writes that take effect together.
 pub struct StateBatch<'a> {
     pub(super) writes: WriteBatch,
-    /// With this batch, the store has no submission with a smaller id.
-    pub(super) dedup_below: [u8; 16],
+    pub(super) submissions: super::submissions::SubmissionEdits,
     /// Records of the archive that this batch deletes.
     pub(super) deleted: BTreeSet<ArchiveKey>,
     pub(super) days: Days,
@@ -47,11 +46,12 @@ pub struct StateBatch<'a> {
 
 impl StateBatch<'_> {
     pub fn len(&self) -> usize {
-        self.writes.len() + usize::from(self.run.is_some()) + self.edits.count() + self.series.count()
+        let pending = self.edits.count() + self.series.count() + self.submissions.count();
+        self.writes.len() + usize::from(self.run.is_some()) + pending
     }
 
     pub fn is_empty(&self) -> bool {
-        self.writes.is_empty() && self.run.is_none() && self.edits.count() == 0 && self.series.count() == 0
+        self.len() == 0
     }
 
     pub fn bytes(&self) -> usize {
@@ -94,24 +94,6 @@ impl StateBatch<'_> {
 
     pub fn delete_class(&mut self, id: u32) {
         self.writes.delete_cf(self.hot, keys::class_key(id));
-    }
-
-    pub fn put_dedup(&mut self, submission: &[u8; 16], bytes: &[u8]) {
-        self.dedup_below = self.dedup_below.min(*submission);
-        self.put(self.hot, &keys::dedup_key(submission), bytes);
-    }
-
-    /// Deletes all submissions with smaller ids, including those that this batch has so far.
-    pub fn delete_dedup_below(&mut self, submission: &[u8; 16]) {
-        if *submission > self.dedup_below {
-            self.writes.delete_range_cf(self.hot, keys::dedup_key(&self.dedup_below), keys::dedup_key(submission));
-            self.dedup_below = *submission;
-        }
-    }
-
-    /// The same for this id and all larger ones.
-    pub fn delete_dedup_from(&mut self, submission: &[u8; 16]) {
-        self.writes.delete_range_cf(self.hot, &keys::dedup_key(submission)[..], &[keys::PREFIX_DEDUP + 1][..]);
     }
 
     pub fn put_body(&mut self, seq: u64, bytes: &[u8]) {

@@ -70,7 +70,7 @@ fn records_of_each_kind_come_back_and_go() {
     batch.put_class(6, b"class");
     batch.put_meta(1, b"meta");
     for first in 0..5 {
-        batch.put_dedup(&[first; 16], &[first]);
+        batch.put_dedup(&[first; 16], &[first; 16]);
     }
     store.commit(batch, at(1), Some(&conf(&[1, 2, 3]))).unwrap();
     let mut batch = store.writer();
@@ -91,7 +91,8 @@ fn records_of_each_kind_come_back_and_go() {
     assert_eq!(jobs(&store), [(1, b"job".to_vec()), (1 << 39, b"job".to_vec())]);
     assert_eq!(met(|add| store.for_each_task(add)), [(10, b"task".to_vec())]);
     assert_eq!(met(|add| store.for_each_class(add)), [(6, b"class".to_vec())]);
-    assert_eq!(met(|add| store.for_each_dedup(add)), [([3; 16], vec![3]), ([4; 16], vec![4])]);
+    let submissions = met(|add| store.for_each_dedup(|id, record| add(id, &record)));
+    assert_eq!(submissions, [3, 4].map(|byte| ([byte; 16], vec![byte; 16])));
     assert_eq!(store.meta(1).unwrap(), Some(Bytes::from_static(b"meta")));
     assert_eq!(store.meta(2).unwrap(), None);
     assert_eq!(store.body(1).unwrap(), Some(Bytes::from_static(b"body 1")));
@@ -405,4 +406,35 @@ fn a_newer_format_and_damage_are_refused() {
     assert!(matches!(StateStore::open(dir.path(), SHARD, &shared), Err(Error::Damaged { .. })));
     edit(&keys::CONF_STATE, None);
     assert!(matches!(StateStore::open(dir.path(), SHARD, &shared), Err(Error::Damaged { .. })));
+}
+
+#[test]
+fn submissions_share_rows_and_are_deleted_exactly() {
+    let (dir, shared) = (tempfile::tempdir().unwrap(), shared());
+    let (store, mut model) = (open(dir.path(), &shared), std::collections::BTreeMap::new());
+    let random = |seed: u64| u128::from(moso_queue::base::hash::mix(seed));
+    for index in 1..=300 {
+        // About 2 s of IDs are in use at a time, and some of them lie below an earlier deletion.
+        let id = |nth: u64| {
+            let noise = random(index * 1_000 + nth);
+            ((u128::from(index) * 40 + noise % 2_000) << 80 | noise).to_be_bytes()
+        };
+        let mut batch = store.writer();
+        if index % 7 == 0 {
+            batch.delete_dedup_below(&id(0));
+            model = model.split_off(&id(0));
+        }
+        if index % 11 == 0 {
+            batch.delete_dedup_from(&id(1));
+            model.split_off(&id(1));
+        }
+        for nth in 2..if index % 50 == 0 { 1_000 } else { 20 } {
+            batch.put_dedup(&id(nth), &[nth as u8; 16]);
+            model.insert(id(nth), vec![nth as u8; 16]);
+        }
+        store.commit(batch, at(index), Some(&conf(&[1]))).unwrap();
+        let mut stored = met(|add| store.for_each_dedup(|id, record| add(id, &record)));
+        stored.sort();
+        assert!(stored.into_iter().eq(model.clone()), "after write {index}");
+    }
 }
