@@ -27,6 +27,8 @@ const RETURN_TIME: Duration = Duration::from_secs(20);
 /// How many lease requests are remembered with their times. A reply may cross the requests that replace its own.
 const REQUEST_TIMES_MAX: usize = 8;
 
+type Frames = Vec<Box<WorkerFrame>>;
+
 /// Options of a session.
 #[derive(Clone, Debug, Default)]
 pub struct SessionOptions {
@@ -212,6 +214,12 @@ impl Session {
     /// [`Error::Disconnected`]: the turn is kept, and [`reconnect`](Self::reconnect) sends it, except for the
     /// heartbeat. [`Error::Unavailable`] and [`Error::Refused`] with [`Code::TooLarge`]: nothing was sent.
     pub async fn turn(&mut self, turn: Turn) -> Result<()> {
+        let frames = self.frames_of(turn)?;
+        self.send(frames).await
+    }
+
+    /// The first half of [`turn`](Self::turn). The caller must [`send`](Self::send) the frames.
+    pub(crate) fn frames_of(&mut self, turn: Turn) -> Result<Frames> {
         self.check(&turn)?;
         let mut results: Vec<JobResult> =
             self.again.drain(..).filter_map(|job| self.unacked.get(&job).cloned()).collect();
@@ -224,7 +232,7 @@ impl Session {
         }
         let heartbeat = turn.heartbeat.map(|beat| self.numbered_heartbeat(beat, turn.complete));
         let lease = turn.lease.map(|request| self.numbered_lease(request));
-        self.send(results, heartbeat, lease).await
+        Ok(self.frames(results, heartbeat, lease))
     }
 
     /// The next frame from the node. Cancel-safe. If `drain` is set, the node sends the session away: call
@@ -322,7 +330,7 @@ impl Session {
     pub async fn close(mut self) -> Result<()> {
         let heartbeat = self.settles().then(|| self.numbered_heartbeat(Heartbeat::default(), true));
         self.send_output().await?;
-        self.wire.send(WorkerFrame { heartbeat, drained: true, ..WorkerFrame::default() }).await?;
+        self.wire.send(Box::new(WorkerFrame { heartbeat, drained: true, ..WorkerFrame::default() })).await?;
         self.wire.close();
         // The node closes the stream. If it does not, dropping it does.
         let closed = async { while self.wire.next().await.is_ok() {} };
@@ -372,7 +380,7 @@ impl Session {
         }
         let (output_answers, lost_outputs) =
             (std::mem::take(&mut self.output_answers), std::mem::take(&mut self.lost_outputs));
-        self.wire.send(WorkerFrame { output_answers, lost_outputs, ..WorkerFrame::default() }).await
+        self.wire.send(Box::new(WorkerFrame { output_answers, lost_outputs, ..WorkerFrame::default() })).await
     }
 
     /// Number of frames that can be sent without waiting.
@@ -417,7 +425,7 @@ impl Session {
         // The new stream reuses the numbers of queries.
         self.output_answers.clear();
         let first = WorkerFrame { hello: Some(self.hello()), ..WorkerFrame::default() };
-        self.wire.send(first).await
+        self.wire.send(Box::new(first)).await
     }
 
     /// Continues on a new stream.
@@ -436,7 +444,8 @@ impl Session {
         }
         let lease =
             self.open_lease.take().map(|request| self.numbered_lease(LeaseRequest { request_id: 0, ..request }));
-        self.send(results, None, lease).await
+        let frames = self.frames(results, None, lease);
+        self.send(frames).await
     }
 
     /// The error for a fault that the node reported.
@@ -515,29 +524,38 @@ impl Session {
         request
     }
 
-    /// Sends one frame, or several if the results do not fit into one. Heartbeat and request are in the last.
-    async fn send(
-        &mut self,
-        results: Vec<JobResult>,
-        heartbeat: Option<Heartbeat>,
-        lease: Option<LeaseRequest>,
-    ) -> Result<()> {
-        let mut rest = results.into_iter();
+    /// One frame, or several if the results do not fit into one. Heartbeat and request are in the last.
+    fn frames(&mut self, results: Vec<JobResult>, heartbeat: Option<Heartbeat>, lease: Option<LeaseRequest>) -> Frames {
+        let (mut rest, mut frames) = (results.into_iter(), Frames::new());
         let results: Vec<JobResult> = loop {
             let count = in_one_frame(rest.as_slice());
             if count == rest.len() {
                 break rest.collect();
             }
-            let frame = WorkerFrame { results: rest.by_ref().take(count).collect(), ..WorkerFrame::default() };
-            self.wire.send(frame).await?;
+            frames
+                .push(Box::new(WorkerFrame { results: rest.by_ref().take(count).collect(), ..WorkerFrame::default() }));
         };
         let status = self.status.take();
-        if results.is_empty() && heartbeat.is_none() && lease.is_none() && status.is_none() {
-            return Ok(());
+        if !results.is_empty() || heartbeat.is_some() || lease.is_some() || status.is_some() {
+            let measures = heartbeat.as_ref().map(|_| std::mem::take(&mut self.measures));
+            let measures = measures.filter(|measures| *measures != Measures::default());
+            frames.push(Box::new(WorkerFrame {
+                results,
+                heartbeat,
+                lease,
+                measures,
+                status,
+                ..WorkerFrame::default()
+            }));
         }
-        let measures = heartbeat.as_ref().map(|_| std::mem::take(&mut self.measures));
-        let measures = measures.filter(|measures| *measures != Measures::default());
-        self.wire.send(WorkerFrame { results, heartbeat, lease, measures, status, ..WorkerFrame::default() }).await
+        frames
+    }
+
+    pub(crate) async fn send(&mut self, frames: Frames) -> Result<()> {
+        for frame in frames {
+            self.wire.send(frame).await?;
+        }
+        Ok(())
     }
 
     /// Reads a frame and processes its acknowledgements.

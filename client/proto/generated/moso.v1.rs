@@ -1149,14 +1149,14 @@ pub struct SubmitAnswer {
     pub reply: ::core::option::Option<SubmitReply>,
     #[prost(message, optional, tag = "3")]
     pub fault: ::core::option::Option<Fault>,
+    /// as in the `homes` of Admin.Cluster. It rises when a queue moves to another shard
+    #[prost(uint64, tag = "4")]
+    pub homes_epoch: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SubmitAnswers {
     #[prost(message, repeated, tag = "1")]
     pub answers: ::prost::alloc::vec::Vec<SubmitAnswer>,
-    /// as in the `homes` of Admin.Cluster. It rises when a queue moves to another shard
-    #[prost(uint64, tag = "2")]
-    pub homes_epoch: u64,
 }
 /// Why something was refused.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -13,7 +13,7 @@ use moso_proto::id::named_shard;
 use moso_proto::v1::{ExtendRequest, JobSpec, Needs, Plan, Steps, SubmitReply, SubmitRequest, TaskSpec};
 use moso_proto::{Code, MESSAGE_BYTES_MAX};
 use std::sync::Arc;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 /// A task and its jobs, ready to be submitted. It has an id, so submitting it again creates no second task while the
 /// cluster remembers the id. Another process can do so too, using [`with_id`](Self::with_id).
@@ -182,17 +182,20 @@ impl Client {
     /// See [`Error`]. After [`Error::Unavailable`] or [`Error::Unreachable`] the task may or may not exist. It is safe
     /// to submit a clone of the same submission, which returns the first task's id. Once the cluster has forgotten the
     /// submission's ID, the error is [`Code::OutcomeUnknown`].
-    pub async fn submit(&self, submission: Submission) -> Result<SubmitReply> {
-        if let Some(recorder) = self.recorder() {
-            return submission.into_request().map(|request| recorder.record(request));
+    pub fn submit(&self, submission: Submission) -> impl Future<Output = Result<SubmitReply>> + Send + use<'_> {
+        // A future is copied whenever it is passed on, so it must not contain the request itself.
+        let (id, bytes, request) = (submission.id.clone(), submission.bytes(), submission.into_request().map(Box::new));
+        async move {
+            let request = request?;
+            if let Some(recorder) = self.recorder() {
+                return Ok(recorder.record(*request));
+            }
+            self.refresh_if_idle().await;
+            self.send_submission(&request, bytes, &id).await.map_err(|error| with_doubt(error, &id))
         }
-        self.refresh_if_idle().await;
-        let id = submission.id.clone();
-        let bytes = submission.bytes();
-        self.send_submission(submission.into_request()?, bytes, &id).await.map_err(|error| with_doubt(error, &id))
     }
 
-    async fn send_submission(&self, request: SubmitRequest, bytes: usize, id: &SubmissionId) -> Result<SubmitReply> {
+    async fn send_submission(&self, request: &SubmitRequest, bytes: usize, id: &SubmissionId) -> Result<SubmitReply> {
         let pool = self.pool();
         let shard = match request.task.as_ref() {
             // The node finds the shard of a task with steps, which may depend on its key or its parent.
@@ -216,15 +219,16 @@ impl Client {
                 call.get_mut().submission_id = begin(call.get_ref());
                 jobs(&node).submit(call).await.inspect_err(|status| self.submission_failed(id, status))
             };
-            return Box::pin(self.call(shard, request, submit)).await;
+            return Box::pin(self.call(shard, request.clone(), submit)).await;
         }
         let deadline = self.options().call_deadline;
-        let submit = |node, call: Request<SubmitRequest>| async move {
-            let asked = (SubmitRequest { submission_id: begin(call.get_ref()), ..call.into_inner() }, bytes);
-            let reply = self.submissions().submit(&node, asked, deadline).await;
-            reply.map(Response::new).inspect_err(|status| self.submission_failed(id, status))
+        let submit = |node| async move {
+            let mut asked = Box::new(request.clone());
+            asked.submission_id = begin(request);
+            let reply = self.submissions().submit(&node, (asked, bytes), deadline).await;
+            reply.inspect_err(|status| self.submission_failed(id, status))
         };
-        self.call(shard, request, submit).await
+        self.with_retries(deadline, shard, submit).await
     }
 
     /// Records a failed attempt. The shard may have filled up, so the next attempt needs a recent table of homes.

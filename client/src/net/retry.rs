@@ -3,6 +3,7 @@
 use crate::client::Client;
 use crate::error::{Error, Result, Unreached};
 use crate::net::pool::Node;
+use futures::TryFutureExt as _;
 use moso_proto::{Code, META_CODE, META_LEADER, META_LEASE, META_RETRY_AFTER};
 use rand::RngExt;
 use std::future::Future;
@@ -269,27 +270,43 @@ impl Client {
         F: Fn(Node, Request<Q>) -> Fut,
         Fut: Future<Output = std::result::Result<Response<T>, Status>>,
     {
+        let with_metadata = |node| {
+            let mut call = Request::new(request.clone());
+            call.set_timeout(deadline);
+            if let Ok(Ok(lease)) = LEASE.try_with(|(job, attempt)| format!("{job}.{attempt}").parse()) {
+                call.metadata_mut().insert(META_LEASE, lease);
+            }
+            attempt(node, call).map_ok(Response::into_inner)
+        };
+        self.with_retries(deadline, shard, with_metadata).await
+    }
+
+    /// The same for attempts that are no gRPC calls of their own.
+    pub(crate) async fn with_retries<T, Fut>(
+        &self,
+        deadline: Duration,
+        shard: Option<u16>,
+        attempt: impl Fn(Node) -> Fut,
+    ) -> Result<T>
+    where
+        Fut: Future<Output = std::result::Result<T, Status>>,
+    {
         self.check_has_cluster()?;
         self.refresh_when_due(None);
         let mut tries = Tries::new(self, shard);
         loop {
             let node = tries.node();
             let address = node.address.clone();
-            let mut call = Request::new(request.clone());
-            call.set_timeout(deadline);
-            if let Ok(Ok(lease)) = LEASE.try_with(|(job, attempt)| format!("{job}.{attempt}").parse()) {
-                call.metadata_mut().insert(META_LEASE, lease);
-            }
-            let failure = match tokio::time::timeout(deadline, attempt(node, call)).await {
+            let failure = match tokio::time::timeout(deadline, attempt(node)).await {
                 Ok(Ok(response)) => {
                     self.pool().mark_up(&address);
-                    return Ok(response.into_inner());
+                    return Ok(response);
                 }
                 Ok(Err(status)) => Failure::of(&status, &address),
                 Err(_) => Failure::timeout(deadline),
             };
             tracing::debug!(node = %address, ?failure, "a request attempt failed");
-            tries.after(failure, &address).await?;
+            Box::pin(tries.after(failure, &address)).await?;
         }
     }
 }

@@ -19,7 +19,7 @@ type Told = oneshot::Sender<Result<SubmitReply, Status>>;
 
 /// A submission whose caller waits for the answer.
 struct Pending {
-    request: SubmitRequest,
+    request: Box<SubmitRequest>,
     bytes: usize,
     told: Told,
 }
@@ -41,7 +41,7 @@ impl Submissions {
     pub async fn submit(
         &self,
         node: &Node,
-        (request, bytes): (SubmitRequest, usize),
+        (request, bytes): (Box<SubmitRequest>, usize),
         deadline: Duration,
     ) -> Result<SubmitReply, Status> {
         let (told, answer) = oneshot::channel();
@@ -111,10 +111,7 @@ impl OpenStream {
             tokio::select! {
                 biased;
                 told = answers.message() => match told {
-                    Ok(Some(told)) => {
-                        self.homes_epoch.store(told.homes_epoch, Relaxed);
-                        told.answers.into_iter().for_each(|answer| self.tell(answer));
-                    }
+                    Ok(Some(told)) => told.answers.into_iter().for_each(|answer| self.tell(answer)),
                     Ok(None) => return Status::unavailable("the node closed the submission stream"),
                     Err(status) => return status,
                 },
@@ -138,10 +135,11 @@ impl OpenStream {
         self.number += 1;
         self.waiting.insert(self.number, told);
         self.bytes += bytes;
-        self.frame.submissions.push(NumberedSubmission { number: self.number, request: Some(request) });
+        self.frame.submissions.push(NumberedSubmission { number: self.number, request: Some(*request) });
     }
 
     fn tell(&mut self, answer: SubmitAnswer) {
+        self.homes_epoch.store(answer.homes_epoch, Relaxed);
         // An unknown number is the node's mistake, and can be ignored.
         let Some(told) = self.waiting.remove(&answer.number) else { return };
         let _ = told.send(match (answer.reply, answer.fault) {

@@ -6,6 +6,7 @@ use crate::limits::FRAMES_QUEUED_MAX;
 use crate::net::pool::Node;
 use crate::net::retry::{Failure, Tries};
 use crate::net::stubs::workers;
+use futures::StreamExt as _;
 use moso_proto::v1::{Hello, NodeFrame, WorkerFrame};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -49,8 +50,8 @@ impl From<String> for NodeRef {
 pub(crate) struct Wire {
     client: Client,
     node: Node,
-    /// `None` after the last frame.
-    out: Option<mpsc::Sender<WorkerFrame>>,
+    /// `None` after the last frame. Frames are boxed, because each future that they pass through would copy them.
+    out: Option<mpsc::Sender<Box<WorkerFrame>>>,
     frames: Streaming<NodeFrame>,
 }
 
@@ -97,11 +98,12 @@ impl Wire {
     async fn call(client: &Client, node: Node, hello: Option<Hello>) -> std::result::Result<Self, Failure> {
         let (out, queue) = mpsc::channel(FRAMES_QUEUED_MAX);
         if hello.is_some() {
-            out.try_send(WorkerFrame { hello, ..WorkerFrame::default() }).expect("the channel is new and empty");
+            out.try_send(Box::new(WorkerFrame { hello, ..WorkerFrame::default() }))
+                .expect("the channel is new and empty");
         }
         let deadline = client.options().call_deadline;
         let mut stub = workers(&node);
-        let opened = stub.session(ReceiverStream::new(queue));
+        let opened = stub.session(ReceiverStream::new(queue).map(|frame| *frame));
         match tokio::time::timeout(deadline, opened).await {
             Ok(Ok(response)) => {
                 client.pool().mark_up(&node.address);
@@ -128,7 +130,7 @@ impl Wire {
     }
 
     /// Queues a frame. Waits while the queue is full.
-    pub async fn send(&mut self, frame: WorkerFrame) -> Result<()> {
+    pub async fn send(&mut self, frame: Box<WorkerFrame>) -> Result<()> {
         let sent = match &self.out {
             Some(out) => out.send(frame).await.is_ok(),
             None => false,
@@ -166,7 +168,7 @@ impl Wire {
         let Wire { out, mut frames, .. } = self;
         tokio::spawn(tokio::time::timeout(CLOSE_TIMEOUT, async move {
             if let Some(out) = out {
-                let _ = out.send(WorkerFrame { moved: true, ..WorkerFrame::default() }).await;
+                let _ = out.send(Box::new(WorkerFrame { moved: true, ..WorkerFrame::default() })).await;
             }
             // Dropping the stream now could cancel it before the node has read that.
             while let Ok(Some(_)) = frames.message().await {}

@@ -8,7 +8,7 @@ use crate::Submission;
 use crate::error::{Error, Result};
 use crate::net::submission_id::SubmissionId;
 use bytes::Bytes;
-use moso_proto::v1::{SubmitReply, TaskSpec};
+use moso_proto::v1::{JobSpec, SubmitReply, TaskSpec};
 use moso_proto::{Code, setting};
 use std::fmt::Display;
 use std::sync::Arc;
@@ -82,15 +82,23 @@ impl Request {
     ) -> Result<SubmitReply> {
         let mut may_create = true;
         loop {
-            let mut task = Submission::sharing_id(self.spec::<K>(options)?, id.clone());
-            task.unless_waiting = self.is_unique_until_started;
-            let submission = payloads.iter().cloned().fold(task, Submission::job);
-            match self.queue.client.submit(submission).await {
+            match self.queue.client.submit(self.submission::<K>(options, payloads, id)?).await {
                 Err(Error::Refused { code: Code::NotFound, .. }) if may_create => may_create = false,
                 reply => return reply,
             }
             Box::pin(self.queue.ensure()).await?;
         }
+    }
+
+    fn submission<K: JobKind>(
+        &self,
+        options: &JobOptions,
+        payloads: &[Bytes],
+        id: &Arc<SubmissionId>,
+    ) -> Result<Submission> {
+        let mut task = Submission::sharing_id(self.spec::<K>(options)?, id.clone());
+        task.unless_waiting = self.is_unique_until_started;
+        Ok(task.jobs(payloads.iter().map(|body| JobSpec { body: body.clone(), ..JobSpec::default() }).collect()))
     }
 
     fn spec<K: JobKind>(&self, options: &JobOptions) -> Result<TaskSpec> {

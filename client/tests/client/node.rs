@@ -313,11 +313,11 @@ impl Jobs for Service {
                         Ok(reply) => (Some(reply), None),
                         Err(status) => (None, Some(fault(&status))),
                     };
-                    answers.push(SubmitAnswer { number: one.number, reply, fault });
+                    answers.push(SubmitAnswer { number: one.number, reply, fault, homes_epoch: 0 });
                 }
                 // The client must not rely on their order.
                 answers.reverse();
-                if out.send(Ok(SubmitAnswers { homes_epoch: 0, answers })).await.is_err() {
+                if out.send(Ok(SubmitAnswers { answers })).await.is_err() {
                     return;
                 }
             }

@@ -15,14 +15,14 @@ use std::time::{Duration, Instant};
 const HANDOVER_MAX: Duration = Duration::from_secs(2);
 
 /// A stream to the advised node, or else that node's address.
-pub(super) type Opened = Result<Wire, String>;
+pub(super) type Opened = Result<Box<Wire>, String>;
 
 #[derive(Default)]
 pub(super) struct Advice {
     stay: Stay,
     opening: Option<BoxFuture<'static, Opened>>,
     /// The next stream, and when to give it up.
-    next: Option<(Wire, Instant)>,
+    next: Option<(Box<Wire>, Instant)>,
 }
 
 impl Advice {
@@ -56,7 +56,7 @@ impl Run {
         let node = client.pool().pick(Some(address), now);
         if &*node.address == address && advice.stay.follows(address, now) && address != self.session.node() {
             let (client, address) = (client.clone(), address.to_owned());
-            advice.opening = Some(async move { Wire::reach(&client, node).await.ok_or(address) }.boxed());
+            advice.opening = Some(async move { Wire::reach(&client, node).await.map(Box::new).ok_or(address) }.boxed());
         }
     }
 
@@ -88,7 +88,7 @@ impl Run {
         {
             tracing::debug!(node = wire.node(), "moving to the node from which the jobs come");
             self.on_new_stream(now);
-            if let Err(error) = self.session.move_to(wire).await {
+            if let Err(error) = Box::pin(self.session.move_to(*wire)).await {
                 self.on_broken(error);
             }
         }

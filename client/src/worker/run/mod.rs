@@ -43,9 +43,10 @@ const SETTLE_AGAIN: Duration = Duration::from_secs(1);
 
 type Connecting = BoxFuture<'static, Result<Wire>>;
 
+/// The loop passes through its futures several times for each job, so large values and rare steps are boxed.
 enum Event {
-    Frame(Result<NodeFrame>),
-    Wire(Result<Wire>),
+    Frame(Result<Box<NodeFrame>>),
+    Wire(Result<Box<Wire>>),
     Opened(Opened),
     Done(Vec<Done>),
     Control,
@@ -268,8 +269,8 @@ impl Run {
         let Run { held, session, connecting, advice, handlers, control, .. } = self;
         let link = async {
             match connecting {
-                Some(connecting) => Event::Wire(connecting.await),
-                None => Event::Frame(session.next().await),
+                Some(connecting) => Event::Wire(connecting.await.map(Box::new)),
+                None => Event::Frame(session.next().await.map(Box::new)),
             }
         };
         tokio::select! {
@@ -284,9 +285,9 @@ impl Run {
 
     async fn on_event(&mut self, event: Event, now: Instant) {
         match event {
-            Event::Frame(Ok(frame)) => self.on_frame(frame, now),
+            Event::Frame(Ok(frame)) => self.on_frame(*frame, now),
             Event::Frame(Err(error)) => self.on_broken(error),
-            Event::Wire(Ok(wire)) => self.on_wire(wire, now).await,
+            Event::Wire(Ok(wire)) => Box::pin(self.on_wire(*wire, now)).await,
             Event::Wire(Err(error)) => self.on_no_wire(error),
             Event::Opened(opened) => self.on_opened(opened, now),
             Event::Done(done) => done.into_iter().for_each(|done| self.on_done(done, now)),

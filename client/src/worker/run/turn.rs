@@ -136,7 +136,11 @@ impl Run {
         if !self.say_status(now) && turn.is_empty() && !again {
             return;
         }
-        if let Err(error) = self.session.turn(turn).await {
+        let sent = match self.session.frames_of(turn) {
+            Ok(frames) => self.session.send(frames).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = sent {
             self.on_broken(error);
         }
     }
@@ -146,7 +150,7 @@ impl Run {
         if self.session.has_output()
             && self.connecting.is_none()
             && self.session.room() >= ROOM_MIN
-            && let Err(error) = self.session.send_output().await
+            && let Err(error) = Box::pin(self.session.send_output()).await
         {
             self.on_broken(error);
         }

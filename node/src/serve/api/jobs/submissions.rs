@@ -82,7 +82,7 @@ pub async fn serve(
             },
             Some(answer) = under_way.next() => out.answers.push(answer),
             room = send.reserve(), if waiting => match room {
-                Ok(room) => room.send(Ok(take_frame(&api, &mut out))),
+                Ok(room) => room.send(Ok(std::mem::take(&mut out))),
                 Err(_) => return,
             },
             () = async { tokio::time::sleep_until(since + SLOW_MAX).await }, if waiting => return api.slow_reader(),
@@ -91,16 +91,12 @@ pub async fn serve(
             out.answers.push(answer);
         }
         if !out.answers.is_empty() && send.capacity() > 0 {
-            let _ = send.try_send(Ok(take_frame(&api, &mut out)));
+            let _ = send.try_send(Ok(std::mem::take(&mut out)));
         }
         if !reading && under_way.is_empty() && out.answers.is_empty() {
             return;
         }
     }
-}
-
-fn take_frame(api: &JobsApi, out: &mut v1::SubmitAnswers) -> v1::SubmitAnswers {
-    v1::SubmitAnswers { homes_epoch: api.router.node_state.meta.load().homes().epoch, ..std::mem::take(out) }
 }
 
 async fn stops(stopping: &mut watch::Receiver<bool>) {
@@ -110,12 +106,17 @@ async fn stops(stopping: &mut watch::Receiver<bool>) {
 async fn answer(api: &JobsApi, who: &Principal, submission: v1::NumberedSubmission) -> v1::SubmitAnswer {
     let number = submission.number;
     match api.submit_request(who, submission.request.unwrap_or_default()).await {
-        Ok(reply) => v1::SubmitAnswer { number, reply: Some(reply), fault: None },
+        Ok(reply) => v1::SubmitAnswer { reply: Some(reply), ..empty_answer(api, number) },
         Err(fault) => refused(api, number, fault),
     }
 }
 
 fn refused(api: &JobsApi, number: u64, fault: Fault) -> v1::SubmitAnswer {
     let leader = api.meta().node(fault.leader).map(|node| node.api.clone()).unwrap_or_default();
-    v1::SubmitAnswer { number, reply: None, fault: Some(v1::Fault { leader, ..fault_of(&fault) }) }
+    v1::SubmitAnswer { fault: Some(v1::Fault { leader, ..fault_of(&fault) }), ..empty_answer(api, number) }
+}
+
+fn empty_answer(api: &JobsApi, number: u64) -> v1::SubmitAnswer {
+    let homes_epoch = api.router.node_state.meta.load().homes().epoch;
+    v1::SubmitAnswer { number, reply: None, fault: None, homes_epoch }
 }
