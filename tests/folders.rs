@@ -60,7 +60,8 @@ fn a_released_data_folder_has_its_live_jobs() {
     let machine = load_machine(1, &store).unwrap();
     // As the released `moso-node verify` printed it.
     assert_eq!(machine.digest(), 0xc966_6211_ad99_07e2);
-    let tasks: Vec<_> = machine.tasks_from(0).map(|task| (task.seq, &*task.name, task.jobs, task.state())).collect();
+    let tasks: Vec<_> = machine.tasks_from(0).collect();
+    let tasks: Vec<_> = tasks.iter().map(|task| (task.seq, &*task.name, task.jobs, task.state())).collect();
     let expected = [
         (131_075, "list", 3, TaskState::Ready),
         (196_612, "bundle", 1, TaskState::Ready),
@@ -68,7 +69,7 @@ fn a_released_data_folder_has_its_live_jobs() {
         (360_455, "user.ann.sample/", 2, TaskState::Running),
     ];
     assert_eq!(tasks, expected);
-    let plan = machine.task(229_381).unwrap().plan.as_ref().unwrap();
+    let plan = machine.task(229_381).unwrap().plan.clone().unwrap();
     assert_eq!(
         (plan.progress.stage, plan.policy.scouts, plan.policy.goal, plan.policy.pause.permille),
         (Stage::Scouts, 2, 900, 500)

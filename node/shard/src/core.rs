@@ -108,6 +108,8 @@ pub struct Core<M: Machine, T> {
     /// Batched commands for the next entries. The last batch is still open.
     batches: VecDeque<Batch<M::Entry, T>>,
     batch_bytes: usize,
+    /// The size of the last entry. The next is probably alike, and would be copied each time that it grows.
+    sealed_bytes: usize,
     /// An entry that Raft refused because too much is uncommitted. It is proposed again before any other.
     stuck: Option<(Bytes, Vec<Option<T>>)>,
     /// No entry after this index has a command of low priority. `None`: such a command is not proposed yet.
@@ -149,6 +151,7 @@ impl<M: Machine, T> Core<M, T> {
             pending: Pending::new(PROPOSALS_MAX),
             batches: VecDeque::new(),
             batch_bytes: 0,
+            sealed_bytes: 0,
             stuck: None,
             low_until: Some(0),
             unwritten_bytes: 0,
@@ -300,7 +303,7 @@ impl<M: Machine, T> Core<M, T> {
     pub(crate) fn gather(&mut self, bytes: usize, is_paced: bool, waiter: Option<T>, push: impl FnOnce(&mut M::Entry)) {
         self.is_urgent = !is_paced || self.is_urgent && self.has_batches();
         if !self.batches.back().is_some_and(|batch| batch.entry.has_room(bytes)) {
-            let batch = Batch { entry: M::Entry::default(), waiters: Vec::new() };
+            let batch = Batch { entry: M::Entry::expecting(self.sealed_bytes), waiters: Vec::new() };
             self.batch_bytes += batch.entry.bytes();
             self.batches.push_back(batch);
         }
@@ -378,7 +381,8 @@ impl<M: Machine, T> Core<M, T> {
         let Some(batch) = self.batches.pop_front() else {
             return false;
         };
-        self.batch_bytes -= batch.entry.bytes();
+        self.sealed_bytes = batch.entry.bytes();
+        self.batch_bytes -= self.sealed_bytes;
         self.stuck = Some((batch.entry.finish(self.machine.stamp(wall_ms)), batch.waiters));
         true
     }

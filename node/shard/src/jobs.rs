@@ -121,6 +121,10 @@ impl Jobs {
 }
 
 impl Entry for EntryBuilder {
+    fn expecting(bytes: usize) -> Self {
+        EntryBuilder::with_capacity((bytes + bytes / 2).min(crate::limits::ENTRY_BYTES_TARGET))
+    }
+
     fn has_room(&self, bytes: usize) -> bool {
         self.commands() < ENTRY_COMMANDS_MAX && self.len() + bytes <= crate::limits::ENTRY_BYTES_TARGET
     }

@@ -92,7 +92,7 @@ fn base(shard: ShardId, job: &Job, step: Option<StepOf>, class: &ClassKey, meta:
 pub fn live_job(machine: &Machine, job: &Job, meta: &MetaView) -> v1::JobView {
     let shard = machine.shard();
     let class = &machine.classes().get(job.class).key;
-    let step = machine.task(job.task).and_then(|task| step_of(task, machine.number_of(task)));
+    let step = machine.task(job.task).and_then(|task| step_of(&task, machine.number_of(&task)));
     let mut view = base(shard, job, step, class, meta);
     if job.state.is_leased() {
         view.worker = machine.worker(job.session).to_owned();

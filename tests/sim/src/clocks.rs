@@ -63,6 +63,6 @@ fn set_all(world: &mut World, offset_ms: i64, clients: bool) {
 pub fn are_in_doubt(world: &World) -> bool {
     let machines = world.watch.oracles.values().map(|oracle| oracle.machine());
     machines.filter(|machine| machine.has_leapt_lately()).any(|machine| {
-        machine.tasks_from(0).any(|task| task.expired(world.env.client_wall_ms()) && machine.may_have_expired(task))
+        machine.tasks_from(0).any(|task| task.expired(world.env.client_wall_ms()) && machine.may_have_expired(&task))
     })
 }

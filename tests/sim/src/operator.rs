@@ -95,7 +95,7 @@ fn held(watch: &Watch, shard: u16) -> Vec<Target> {
         let failed = |id: &u64| watch.end_of(*id).is_some_and(|end| end != TaskState::Done);
         plan.is_some_and(|plan| plan.policy.after.iter().any(failed))
     };
-    let waits = |job: &&Job| job.state == JobState::Waiting && machine.task(job.task).is_some_and(stuck);
+    let waits = |job: &&Job| job.state == JobState::Waiting && machine.task(job.task).as_deref().is_some_and(stuck);
     let jobs = machine.jobs().from(0);
     let jobs = jobs.filter(|job| job.state == JobState::Throttled || waits(job));
     let rests = machine.tasks_from(0);

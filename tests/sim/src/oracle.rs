@@ -170,7 +170,7 @@ impl Oracle {
     /// The live or ended task that is or has this step.
     pub fn record(&self, step: u64) -> Option<EndedTask> {
         let ended = || EndedTask::decode(step, self.ended_tasks.get(&step)?.clone().into()).ok();
-        let live = self.machine.task(step).map(|task| self.machine.record_of(task));
+        let live = self.machine.task(step).map(|task| self.machine.record_of(&task));
         live.or_else(|| self.workflow(step)).or_else(|| ended().filter(|ended| ended.workflow.is_none()))
     }
 

@@ -102,6 +102,11 @@ pub fn decode_value<T: Serialize + DeserializeOwned>(bytes: &[u8], what: &'stati
     }
 }
 
+/// Copies a text. An empty one needs no allocation.
+pub(crate) fn shared(text: &str) -> Arc<str> {
+    if text.is_empty() { Arc::default() } else { text.into() }
+}
+
 /// The longest prefix of at most `max` bytes that does not split a character.
 pub fn cut(text: &str, max: usize) -> &str {
     if text.len() <= max {
@@ -209,8 +214,7 @@ impl Get {
     }
 
     pub fn shared_str(&mut self) -> Result<Arc<str>, Error> {
-        // The default needs no allocation.
-        self.text().map(|text| if text.is_empty() { Arc::default() } else { text.into() })
+        self.text().map(shared)
     }
 
     fn text(&mut self) -> Result<&str, Error> {

@@ -37,7 +37,7 @@ pub const ENTRY_BYTES_MAX: usize = SUBMISSION_BYTES_MAX + 512 * 1024;
 pub const CLASSES_MAX: usize = 65_536;
 /// How long submissions are remembered to recognise repeats, ms: far longer than clients retry.
 pub const DEDUP_WINDOW_MS: u64 = 3_600_000;
-/// A shard that remembers more submissions than this forgets them sooner. Each takes about 64 B.
+/// A shard that remembers more submissions than this forgets them sooner. Each takes about 40 B.
 pub const DEDUP_KEPT: usize = 1 << 20;
 /// But never sooner than this, ms: a client's retry budget, and as much again for a slow clock.
 pub const DEDUP_WINDOW_MIN_MS: u64 = 120_000;

@@ -148,8 +148,8 @@ pub fn pick_from_task(
     preferences: &dyn Preferences,
     now_ms: u64,
 ) -> Vec<Popped> {
-    let has_ready = |step: &&Task| step.counts[JobState::Activated as usize] > 0;
-    let task = filter.task.and_then(|task| machine.records_of(task).find(has_ready));
+    let has_ready = |step: &Task| step.counts[JobState::Activated as usize] > 0;
+    let task = filter.task.and_then(|task| machine.records_of(task).find(|step| has_ready(step)));
     let Some(task) = task.filter(|task| !filter.withheld.contains(task.seq)) else { return Vec::new() };
     let fits = |class, ready_ms: u64| {
         let class = &machine.classes().get(class).key;
@@ -157,13 +157,13 @@ pub fn pick_from_task(
         let is_left = || filter.better(class, preferences).is_some_and(|better| !has_waited(better.wait_ms));
         filter.sources.contains(&class.queue) && filter.fits(class) && !is_left()
     };
-    let records = ready_records(machine, task).filter(|job| fits(job.class, job.ready_ms)).take(filter.max);
+    let records = ready_records(machine, &task).filter(|job| fits(job.class, job.ready_ms)).take(filter.max);
     let mut out: Vec<_> = records.map(|job| Popped::new(job.seq, job.class, job.priority)).collect();
     if task.rest_state == JobState::Activated {
         let fitting: Vec<bool> =
             task.classes().map(|class| fits(class, task.created_ms.max(task.not_before_ms))).collect();
         let positions = task.rest_from(0).filter(|(group, _)| fitting[*group]).flat_map(|(_, jobs)| jobs);
-        out.extend(positions.take(filter.max - out.len()).map(|position| unmade(task, position)));
+        out.extend(positions.take(filter.max - out.len()).map(|position| unmade(&task, position)));
     }
     out
 }

@@ -203,7 +203,7 @@ impl Machine {
         if count == 0 {
             return Ok(0);
         }
-        if let Some(why) = rest_refusal(task, action) {
+        if let Some(why) = rest_refusal(&task, action) {
             return Err((why, count));
         }
         match action {
@@ -262,7 +262,7 @@ impl Machine {
 
     /// Makes the array jobs without a record ready, now or at their start time.
     pub(super) fn start_rest(&mut self, task_seq: u64, effects: &mut Effects) {
-        let task = &self.tasks[&task_seq];
+        let task = self.tasks.live(task_seq);
         let start_ms = task.not_before_ms;
         if task.awaits_build() {
             self.set_rest_state(task_seq, JobState::Waiting, effects);
@@ -306,10 +306,10 @@ impl Machine {
             }
             Action::Hold(text) => self.log_change(task, JobState::Throttled, Reason::Held, actor, text, effects),
             Action::Release | Action::ReleaseHeld | Action::Resume | Action::StartNow => {
-                self.log_change(task, self.tasks[&task].rest_state, Reason::None, actor, "released", effects);
+                self.log_change(task, self.tasks.live(task).rest_state, Reason::None, actor, "released", effects);
             }
             Action::Move(_) => {
-                let state = self.tasks[&task].rest_state;
+                let state = self.tasks.live(task).rest_state;
                 self.log_change(task, state, Reason::None, actor, "moved to another queue", effects);
             }
             Action::Retry(_) | Action::Priority(_) | Action::Reschedule(_) => {}
@@ -341,7 +341,7 @@ impl Machine {
     /// comes too early changes nothing.
     pub(super) fn wake(&mut self, jobs: &[u64], effects: &mut Effects) -> Reply {
         for &seq in jobs {
-            if self.tasks.contains_key(&seq) {
+            if self.tasks.contains(seq) {
                 self.wake_task(seq, effects);
             } else if let Some(job) = self.jobs.get(seq)
                 && job.state == JobState::Defined
@@ -354,8 +354,8 @@ impl Machine {
     }
 
     fn wake_task(&mut self, seq: u64, effects: &mut Effects) {
-        let task = &self.tasks[&seq];
-        if self.has_expired(task) {
+        let task = self.tasks.live(seq);
+        if self.has_expired(&task) {
             self.touch(seq);
             let late = self.unleased(seq);
             // The task must outlive its jobs here: the last one to end settles it.
@@ -382,7 +382,7 @@ impl Machine {
         for &(seq, state, changed_ms) in jobs {
             let waits = |task: &&Task| task.rest_state == state && task.rest_since_ms() == changed_ms;
             if self.level.dates_unmade_jobs()
-                && let Some(task) = self.task_of(seq).filter(waits).map(|task| task.seq)
+                && let Some(task) = self.task_of(seq).as_deref().filter(waits).map(|task| task.seq)
             {
                 self.materialise(task, seq, effects);
             }

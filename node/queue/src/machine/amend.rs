@@ -85,7 +85,7 @@ impl Machine {
                 Some(workflow) => workflow.step(change.role()),
                 None => (change.role() == Role::Work).then_some(seq),
             };
-            if let Some(step) = step.filter(|step| self.tasks.contains_key(step)) {
+            if let Some(step) = step.filter(|step| self.tasks.contains(*step)) {
                 if let Some(body_type) = amend.body_type(change.role()) {
                     self.set_body_type(step, body_type, effects);
                 }
@@ -105,7 +105,10 @@ impl Machine {
         }
         let workflow = self.workflows.edit(&seq).expect("just looked at");
         for change in amend.steps.iter().filter(|change| change.role() == Role::Merge) {
-            workflow.merge.iter_mut().for_each(|merge| merge.batches.resize(self.tasks[&merge.seq].jobs, change.batch));
+            workflow
+                .merge
+                .iter_mut()
+                .for_each(|merge| merge.batches.resize(self.tasks.live(merge.seq).jobs, change.batch));
         }
         if let Some(parent) = workflow.parent.as_mut().filter(|_| amend.follows_on) {
             (parent.open, parent.seen.succeeded) = (true, None);
@@ -159,9 +162,9 @@ impl Machine {
     }
 
     fn set_site_needs(&mut self, seq: u64, tags: &[String], effects: &mut Effects) {
-        let before = self.tasks[&seq].class;
+        let before = self.tasks.live(seq).class;
         self.reclass_task(seq, |key| key.set_site_needs(tags), effects);
-        if self.tasks[&seq].class != before {
+        if self.tasks.live(seq).class != before {
             for job in self.jobs_of(seq).map(|job| job.seq).collect::<Vec<_>>() {
                 self.reclass(job, |key| key.set_site_needs(tags), effects);
             }
@@ -169,7 +172,7 @@ impl Machine {
     }
 
     fn amend_step(&mut self, seq: u64, change: &StepChange, actor: &str, effects: &mut Effects) {
-        let step = &self.tasks[&seq];
+        let step = self.tasks.live(seq);
         let (class, priority, queue) = (step.class, step.priority, self.classes.get(step.class).key.queue);
         if step.array && !change.body.is_empty() {
             self.replace_body(seq, change.body.clone(), effects);
@@ -178,7 +181,7 @@ impl Machine {
         // A retry of many jobs takes many commands, each with this change. Only the first must look at every job.
         let jobs = |machine: &Machine| machine.jobs_of(seq).map(|job| job.seq).collect::<Vec<u64>>();
         self.reclass_task(seq, |key| change.apply(key), effects);
-        if self.tasks[&seq].class != class {
+        if self.tasks.live(seq).class != class {
             let of_running = StepChange { cores: 0, group: None, ..change.clone() };
             for job in jobs(self) {
                 // Caps and usage count what a running job has. Its next attempt follows the task.

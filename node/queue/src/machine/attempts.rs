@@ -117,7 +117,7 @@ impl Machine {
 
     /// Keeps for the history that these jobs of an array have just ended without a record.
     pub(super) fn keep_rest(&self, seq: u64, jobs: Vec<Range<u64>>, effects: &mut Effects) {
-        let task = &self.tasks[&seq];
+        let task = self.tasks.live(seq);
         let first = EndedJob {
             job: task.unmade(jobs[0].start),
             key: self.classes.get(task.class).key.clone(),
@@ -125,7 +125,7 @@ impl Machine {
             ended_ms: self.now_ms,
             worker: Default::default(),
             report: Report::default(),
-            step: task.role.map(|role| StepOf { workflow: self.number_of(task), role }),
+            step: task.role.map(|role| StepOf { workflow: self.number_of(&task), role }),
         };
         let record = effects.record(|out| EndedRest { jobs, first }.encode(out));
         effects.ended_rests.push((seq, self.now_ms, record));
@@ -139,7 +139,7 @@ impl Machine {
 
     /// The record that a live job would have if it ended now.
     fn end_of(&self, job: &Job, (state, reason): (JobState, Reason), report: &Report) -> EndedJob {
-        let task = &self.tasks[&job.task];
+        let task = self.tasks.live(job.task);
         let mut job = Job { state, reason, changed_ms: self.now_ms, ..job.clone() };
         for time_ms in [&mut job.ready_ms, &mut job.leased_ms, &mut job.started_ms] {
             *time_ms = self.jumps().caught_up_ms(*time_ms);
@@ -150,7 +150,7 @@ impl Machine {
             ended_ms: self.now_ms,
             worker: self.holders.name(job.session),
             report: report.clone(),
-            step: task.role.map(|role| StepOf { workflow: self.number_of(task), role }),
+            step: task.role.map(|role| StepOf { workflow: self.number_of(&task), role }),
             job,
         }
     }

@@ -125,9 +125,9 @@ fn same<T: PartialEq + Debug>(
 }
 
 fn check_unique_keys(machine: &Machine) -> Result<(), String> {
-    let keyed = || machine.tasks_from(0).filter_map(|task| Some((task.seq, task.unique_key()?)));
+    let keyed = || machine.tasks_from(0).filter_map(|task| Some((task.seq, task.unique_key()?.clone())));
     for (seq, key) in keyed() {
-        let holder = machine.tasks.with_key(key).map(|task| task.seq);
+        let holder = machine.tasks.with_key(&key).map(|task| task.seq);
         if holder != Some(seq) {
             return Err(format!("task {seq} is live, but its unique key is held by {holder:?}"));
         }
@@ -149,7 +149,7 @@ fn check_jobs(machine: &Machine) -> Result<(), String> {
         if job.state.is_final() {
             return fail("it has ended, but is still in the table of live jobs");
         }
-        if machine.tasks.get(&job.task).is_none_or(|t| t.position(job.seq).is_none()) {
+        if machine.tasks.get(job.task).is_none_or(|t| t.position(job.seq).is_none()) {
             return fail("its task does not exist or does not include it");
         }
         if job.state.is_leased() && (job.attempt == 0 || job.ttl_ms == 0) {
@@ -161,7 +161,9 @@ fn check_jobs(machine: &Machine) -> Result<(), String> {
         let reason_fits = match job.state {
             JobState::Defined => matches!(job.reason, Reason::NotBefore | Reason::BackOff | Reason::Postponed),
             JobState::Waiting if job.unmet > 0 => job.reason == Reason::Parents,
-            JobState::Waiting => machine.tasks[&job.task].closed((job.seq - job.task - 1) as u32) == Some(job.reason),
+            JobState::Waiting => {
+                machine.tasks.live(job.task).closed((job.seq - job.task - 1) as u32) == Some(job.reason)
+            }
             JobState::Throttled => job.reason == Reason::Held,
             state if state.is_leased() => matches!(job.reason, Reason::None | Reason::Held | Reason::TaskDone),
             _ => job.reason == Reason::None,
@@ -186,7 +188,7 @@ fn check_jobs(machine: &Machine) -> Result<(), String> {
 }
 
 fn check_tasks(machine: &Machine) -> Result<(), String> {
-    for task in machine.tasks.values() {
+    for task in machine.tasks_from(0) {
         let fail = |what: &str| Err(format!("task {}: {what}: {task:?}", task.seq));
         let mut counts = [0u32; STATES];
         let end = task.first() + u64::from(task.jobs);
@@ -228,7 +230,7 @@ fn check_tasks(machine: &Machine) -> Result<(), String> {
 /// Steps belong to workflows, and no workflow waits for nothing.
 fn check_workflows(machine: &Machine) -> Result<(), String> {
     let is_listed = |task: &Task| machine.workflow_of(task.seq).map(|found| found.steps().any(|seq| seq == task.seq));
-    if let Some(task) = machine.tasks.values().find(|task| is_listed(task) != task.role.map(|_| true)) {
+    if let Some(task) = machine.tasks_from(0).find(|task| is_listed(task) != task.role.map(|_| true)) {
         return Err(format!(
             "task {}: it is a step without a workflow, or its ID is reserved for a workflow",
             task.seq
@@ -265,7 +267,7 @@ fn check_workflows(machine: &Machine) -> Result<(), String> {
 
 /// Every job waits for exactly those jobs it depends on that have not ended.
 fn check_dependencies(machine: &Machine) -> Result<(), String> {
-    for task in machine.tasks.values() {
+    for task in machine.tasks_from(0) {
         let Some(deps) = task.deps() else { continue };
         let live = |position: u32| machine.jobs.get(task.first() + u64::from(position));
         if deps.is_empty() || task.array || deps.edges().iter().any(|&(a, b)| a.max(b) >= task.jobs) {
@@ -283,7 +285,7 @@ fn check_dependencies(machine: &Machine) -> Result<(), String> {
             }
         }
     }
-    match machine.jobs.from(0).find(|j| j.unmet > 0 && machine.tasks[&j.task].deps().is_none()) {
+    match machine.jobs.from(0).find(|j| j.unmet > 0 && machine.tasks.live(j.task).deps().is_none()) {
         Some(job) => Err(format!("job {}: it is waiting for dependencies, but its task has none", job.seq)),
         None => Ok(()),
     }
@@ -291,14 +293,14 @@ fn check_dependencies(machine: &Machine) -> Result<(), String> {
 
 /// Running totals, and the remembered submissions.
 fn check_totals(machine: &Machine) -> Result<(), String> {
-    let unmade: u64 = machine.tasks.values().map(|t| u64::from(t.rest_len())).sum();
+    let unmade: u64 = machine.tasks_from(0).map(|t| u64::from(t.rest_len())).sum();
     if unmade != machine.unmade {
         return Err(format!(
             "the stored count of unexpanded jobs is {}, but the actual count is {unmade}",
             machine.unmade
         ));
     }
-    let bytes: usize = machine.tasks.values().map(|t| t.memory_bytes()).sum();
+    let bytes: usize = machine.tasks_from(0).map(|t| t.memory_bytes()).sum();
     if bytes != machine.task_bytes {
         return Err(format!(
             "the recorded size of all tasks is {} bytes, but the actual size is {bytes}",
@@ -324,7 +326,7 @@ fn check_classes(machine: &Machine) -> Result<(), String> {
         *refs.entry(job.class.0).or_default() += 1;
         counts.entry(job.class.0).or_insert([0; STATES])[job.state as usize] += 1;
     }
-    for task in machine.tasks.values() {
+    for task in machine.tasks_from(0) {
         for (class, jobs) in task.rest_by_class() {
             *refs.entry(class.0).or_default() += 1;
             counts.entry(class.0).or_insert([0; STATES])[task.rest_state as usize] += jobs;
@@ -354,7 +356,7 @@ fn check_classes(machine: &Machine) -> Result<(), String> {
 fn check_tallies(machine: &Machine) -> Result<(), String> {
     let mut actual = super::tables::Tallies::default();
     machine.jobs.from(0).for_each(|job| actual.add(job));
-    machine.tasks.values().for_each(|task| actual.update_array(task.seq, Some(task)));
+    machine.tasks_from(0).for_each(|task| actual.update_array(task.seq, Some(&task)));
     if actual == machine.tallies {
         Ok(())
     } else {

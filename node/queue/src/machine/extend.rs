@@ -19,7 +19,7 @@ impl Machine {
             return Reply::Refused(refusal);
         }
         let Extend { submission, content, task, jobs, body, ended, mut amend, .. } = extend;
-        let ended = ended.filter(|_| !self.tasks.contains_key(&task));
+        let ended = ended.filter(|_| !self.tasks.contains(task));
         let reopens = ended.is_some();
         if let Some(ended) = ended {
             self.rounds += 1;
@@ -31,7 +31,7 @@ impl Machine {
             }
         }
         if amend.as_ref().is_some_and(|amend| amend.revision.is_some()) {
-            self.keep_goal(task, self.tasks[&task].reached_goal());
+            self.keep_goal(task, self.tasks.live(task).reached_goal());
         }
         let is_watched = amend.as_ref().is_some_and(|amend| amend.by_watch.is_some());
         if !body.is_empty() {
@@ -39,14 +39,14 @@ impl Machine {
         }
         let dropping = amend.as_mut().and_then(|amend| amend.dropping.take());
         let first = if jobs == 0 {
-            task + 1 + u64::from(self.tasks[&task].jobs)
+            task + 1 + u64::from(self.tasks.live(task).jobs)
         } else if is_watched {
             self.add_batches(task, jobs, effects)
         } else if dropping.is_some() {
             self.grow(task, jobs, false, effects)
         } else {
             // A step whose jobs have all ended is still in memory.
-            let reopens = reopens || !self.tasks[&task].is_live();
+            let reopens = reopens || !self.tasks.live(task).is_live();
             amend.iter().for_each(|amend| self.build_again(task, amend, effects));
             self.revive_step(task);
             self.resume_workflow(task);
@@ -74,7 +74,8 @@ impl Machine {
         let refuse = |code, text: String| Err(Refusal::new(code, text));
         self.check_new_id(&extend.submission)?;
         let ended = extend.ended.as_ref().filter(|_| extend.round == self.rounds).map(|ended| &ended.0);
-        let Some(task) = self.task(extend.task).or(ended.map(|ended| &ended.task)) else {
+        let live = self.task(extend.task);
+        let Some(task) = live.as_deref().or(ended.map(|ended| &ended.task)) else {
             return refuse(
                 Code::VersionMismatch,
                 "the task ended while the request was being processed: try again".into(),
@@ -150,7 +151,7 @@ impl Machine {
     pub(super) fn grow(&mut self, seq: u64, jobs: u32, reopens: bool, effects: &mut Effects) -> u64 {
         self.touch(seq);
         let (expired, held) =
-            (self.has_expired(&self.tasks[&seq]), self.workflow_of(seq).is_some_and(|workflow| workflow.held));
+            (self.has_expired(&self.tasks.live(seq)), self.workflow_of(seq).is_some_and(|workflow| workflow.held));
         let task = self.tasks.edit(seq).expect("it is live, or was just reopened");
         let (start, bytes) = (task.jobs, task.memory_bytes());
         task.jobs += jobs;
@@ -189,7 +190,7 @@ impl Machine {
             self.start_rest(seq, effects);
         } else if state == JobState::Activated {
             // Adds all of them to the ready index anew.
-            effects.unready += u64::from(self.tasks[&seq].rest_len() - jobs);
+            effects.unready += u64::from(self.tasks.live(seq).rest_len() - jobs);
             effects.ready_arrays.push(seq);
         }
         first

@@ -216,7 +216,7 @@ impl Machine {
             return Reply::Refused(refusal);
         }
         match key.and_then(|key| self.tasks.with_key(key)) {
-            Some(task) if unless_waiting && self.has_started(task) => self.free_key(task.seq),
+            Some(task) if unless_waiting && self.has_started(&task) => self.free_key(task.seq),
             Some(task) => return Reply::Duplicate { task: task.seq, jobs: task.jobs },
             None => {}
         }
@@ -243,7 +243,7 @@ impl Machine {
         match *query {
             HomeQuery::Keys(ref points) => {
                 let live = points.iter().flat_map(|&point| self.tasks.keys_in(point..=point)).map(|(_, key, seq)| {
-                    LiveKey { key: key.clone(), task: self.shard.id(seq), created_ms: self.tasks[&seq].created_ms }
+                    LiveKey { key: key.clone(), task: self.shard.id(seq), created_ms: self.tasks.live(seq).created_ms }
                 });
                 let claims = points.iter().flat_map(|&point| self.claims_in(point..=point)).copied().collect();
                 let is_home = points.iter().all(|&point| self.is_home_of(point));

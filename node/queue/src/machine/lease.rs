@@ -141,10 +141,10 @@ impl Machine {
         if !given_back {
             self.note_failure(seq, reason);
         }
-        let task = self.tasks.get(&job.task).expect("a live job has a live task");
+        let task = self.tasks.get(job.task).expect("a live job has a live task");
         let closed = match job.reason {
             _ if task.too_many_failed() => Some(Reason::TooManyFailures),
-            _ if self.has_expired(task) => Some(Reason::Expired),
+            _ if self.has_expired(&task) => Some(Reason::Expired),
             reason => Some(reason).filter(|reason| *reason == Reason::TaskDone),
         };
         if let Some(closed) = closed {
@@ -161,10 +161,10 @@ impl Machine {
         self.holders.release(job.session);
         self.prepare_next(&job, then, given_back, &report, effects);
         let ready_ms = self.now_ms.saturating_add(wait);
-        if job.reason == Reason::Held || self.tasks[&job.task].is_paused() {
+        if job.reason == Reason::Held || self.tasks.live(job.task).is_paused() {
             self.set_state(seq, JobState::Throttled, Reason::Held, effects);
             self.jobs.edit(seq).expect("just set").ready_ms = ready_ms;
-        } else if self.tasks[&job.task].awaits_build() {
+        } else if self.tasks.live(job.task).awaits_build() {
             self.jobs.edit(seq).expect("the caller holds a live job").ready_ms = ready_ms;
             self.advance(seq, Reason::BackOff, effects);
             self.touch(job.task);
@@ -188,7 +188,7 @@ impl Machine {
     /// Allows one more attempt because the last one was not the job's fault, up to three times the owner's maximum. If
     /// the owner allowed only one, the job must not run twice.
     fn not_counted(&mut self, mut job: Job) -> Job {
-        let allowed = self.tasks[&job.task].retry.max_attempts;
+        let allowed = self.tasks.live(job.task).retry.max_attempts;
         let most = allowed.saturating_mul(3).min(ATTEMPTS_MAX) + self.ignored_leases(job.seq);
         if allowed > 1 && job.last_attempt < most.min(self.level.leases_max()) {
             job.last_attempt += 1;
@@ -215,7 +215,7 @@ impl Machine {
             _ => 0,
         };
         let more = self.more_for(job, then, given_back, report);
-        let task = &self.tasks[&job.task];
+        let task = self.tasks.live(job.task);
         let of_task = &self.classes.get(task.class).key;
         let cores = if task.array { of_task.cores } else { key.cores };
         let is_outdated = self.level.amends_next_attempt() && (cores, &of_task.group) != (key.cores, &key.group);

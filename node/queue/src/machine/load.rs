@@ -92,7 +92,7 @@ impl Machine {
 
     /// Encodes a live task's record. `false`: delete it.
     pub fn encode_task(&self, seq: u64, out: &mut Vec<u8>) -> bool {
-        let Some(task) = self.tasks.get(&seq) else { return false };
+        let Some(task) = self.tasks.get(seq) else { return false };
         task.encode(out);
         true
     }
@@ -127,7 +127,7 @@ impl Machine {
         let end = task.first().saturating_add(u64::from(task.jobs));
         if task.classes().any(|class| self.classes.find(class).is_none())
             || end > self.next_seq
-            || self.tasks.contains_key(&seq)
+            || self.tasks.contains(seq)
             || task.ended() + task.rest_len() > task.jobs
         {
             return Err(damaged);
@@ -152,7 +152,7 @@ impl Machine {
         if self.classes.find(job.class).is_none() || self.jobs.get(seq).is_some() || job.state.is_final() {
             return Err(damaged);
         }
-        let task = self.tasks.get(&job.task).ok_or(damaged.clone())?;
+        let task = self.tasks.get(job.task).ok_or(damaged.clone())?;
         let position = task.position(seq).ok_or(damaged.clone())?;
         if task.is_unmade(position) || task.counts.iter().sum::<u32>() >= task.jobs {
             return Err(damaged);

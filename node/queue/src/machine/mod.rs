@@ -57,6 +57,7 @@ use crate::records::workflow::{Reopened, Workflow};
 use bytes::Bytes;
 use moso_proto::{JobState, ShardId};
 use replay::Level;
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -84,7 +85,7 @@ pub struct Machine {
     pub(crate) holders: Holders,
     /// Array jobs without a record, of all tasks.
     pub(crate) unmade: u64,
-    /// Estimated memory of all tasks, bytes.
+    /// The sum of [`Task::memory_bytes`].
     pub(crate) task_bytes: usize,
     pub(crate) workflows: Records<Workflow>,
     pub(crate) notices: Records<Notices>,
@@ -270,32 +271,35 @@ impl Machine {
     pub fn job(&self, seq: u64) -> Option<&Job> {
         self.jobs.get(seq)
     }
-    pub fn task(&self, seq: u64) -> Option<&Task> {
-        self.tasks.get(&seq).map(|t| &**t)
+    pub fn task(&self, seq: u64) -> Option<Cow<'_, Task>> {
+        self.tasks.get(seq)
     }
+
     /// Live tasks with at least this number.
-    pub fn tasks_from(&self, seq: u64) -> impl Iterator<Item = &Task> {
-        self.tasks.range(seq..).map(|(_, t)| &**t)
+    pub fn tasks_from(&self, seq: u64) -> impl Iterator<Item = Cow<'_, Task>> {
+        self.tasks.range(seq..u64::MAX)
     }
+
+    /// The same, but may leave out plain tasks with a single job. That is much quicker if most tasks are like that.
+    pub fn large_tasks_from(&self, seq: u64) -> impl Iterator<Item = &Task> {
+        self.tasks.whole_in(seq..u64::MAX)
+    }
+
     /// Live tasks and steps with lower numbers, the newest first.
-    pub fn tasks_before(&self, seq: u64) -> impl Iterator<Item = &Task> {
-        self.tasks.range(..seq).rev().map(|(_, t)| &**t)
-    }
-    /// Live tasks, the newest first.
-    pub fn newest_tasks(&self) -> impl Iterator<Item = &Task> {
-        self.tasks.values().rev().map(|t| &**t)
+    pub fn tasks_before(&self, seq: u64) -> impl Iterator<Item = Cow<'_, Task>> {
+        self.tasks.before(seq)
     }
 
     /// The live task with this job.
-    pub fn task_of(&self, job: u64) -> Option<&Task> {
-        let (_, task) = self.tasks.range(..job).next_back()?;
-        task.position(job).map(|_| &**task)
+    pub fn task_of(&self, job: u64) -> Option<Cow<'_, Task>> {
+        self.tasks.with_job(job)
     }
+
     /// Whether this is a job that has not ended.
     pub fn is_live(&self, job: u64) -> bool {
         let waits =
             |task: &Task| task.position(job).is_some_and(|at| task.is_unmade(at) && task.rest_end_of(at).is_none());
-        self.job(job).is_some() || self.task_of(job).is_some_and(waits)
+        self.job(job).is_some() || self.task_of(job).as_deref().is_some_and(waits)
     }
     pub fn classes(&self) -> &ClassTable {
         &self.classes
@@ -325,10 +329,11 @@ impl Machine {
     pub fn memory_bytes(&self) -> usize {
         self.jobs.memory_bytes()
             + self.task_bytes
-            + self.tasks.len() * 40
+            + self.tasks.memory_bytes()
             + self.classes.memory_bytes()
             + self.tallies.memory_bytes()
-            + (self.known.len() + self.claims.len()) * 64
+            + self.known.memory_bytes()
+            + self.claims.len() * 64
             + self.holders.len() * 96
             + (self.logged.len() + self.setbacks.len()) * 192
             + (self.workflows.len() + self.notices.len()) * 512
@@ -346,7 +351,7 @@ impl Machine {
             job.encode(self.worker(job.session), &mut buffer);
             sum = sum.wrapping_add(fingerprint(job.seq, &buffer));
         }
-        for task in self.tasks.values() {
+        for task in self.tasks_from(0) {
             buffer.clear();
             task.encode(&mut buffer);
             for count in task.counts {

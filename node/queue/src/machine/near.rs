@@ -14,7 +14,7 @@ impl Machine {
     /// Gives the jobs from position `start` on their preferences. They were just added.
     pub(super) fn prefer(&mut self, seq: u64, start: u32, runs: &[Run], effects: &mut Effects) {
         if !runs.is_empty() {
-            self.regroup(seq, self.tasks[&seq].near_with(start, runs), effects);
+            self.regroup(seq, self.tasks.live(seq).near_with(start, runs), effects);
         }
     }
 
@@ -30,14 +30,14 @@ impl Machine {
 
     /// Lets the classes of the groups follow a change of the task's own.
     pub(super) fn reclass_groups(&mut self, seq: u64, effects: &mut Effects) {
-        if let Some(near) = self.tasks[&seq].near().cloned() {
+        if let Some(near) = self.tasks.live(seq).near().cloned() {
             self.regroup(seq, near, effects);
         }
     }
 
     /// Replaces the groups of a task, and moves its jobs without a record to their classes.
     fn regroup(&mut self, seq: u64, mut near: Near, effects: &mut Effects) {
-        self.intern_groups(self.tasks[&seq].class, &mut near);
+        self.intern_groups(self.tasks.live(seq).class, &mut near);
         let task = self.tasks.edit(seq).expect("the caller holds a live task");
         let (old, state) = (task.rest_by_class(), task.rest_state);
         self.task_bytes -= task.memory_bytes();
@@ -107,7 +107,7 @@ impl Machine {
 
     /// Lets the jobs go on whose input has arrived, unless the plan keeps them waiting.
     pub(super) fn start_arrived(&mut self, seq: u64, effects: &mut Effects) {
-        let task = &self.tasks[&seq];
+        let task = self.tasks.live(seq);
         let is_open = task.plan.as_ref().is_none_or(|plan| plan.closed(u32::MAX).is_none());
         match task.awaits_input_from() {
             _ if !is_open => {}
@@ -129,7 +129,7 @@ impl Machine {
             None if task.rest_state == JobState::Waiting && !task.rest.is_empty() => self.start_rest(seq, effects),
             None => {}
         }
-        let task = &self.tasks[&seq];
+        let task = self.tasks.live(seq);
         let has_arrived = |job: &u64| task.position(*job).and_then(|at| task.closed(at)) != Some(Reason::Transfer);
         for job in self.gated(seq, Reason::Transfer).filter(has_arrived).collect::<Vec<_>>() {
             self.advance(job, Reason::NotBefore, effects);

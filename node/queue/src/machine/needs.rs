@@ -18,7 +18,7 @@ impl Machine {
     /// in all. The larger ones get records, and classes of their own.
     pub(super) fn add_inputs(&mut self, seq: u64, inputs: &InputSizes, effects: &mut Effects) {
         let counted = |task: &Task| task.array.then_some(task.plan.as_ref()?.policy.inputs.as_ref()?.usual_mib);
-        let Some(mut usual_mib) = self.task(seq).and_then(counted) else { return };
+        let Some(mut usual_mib) = self.task(seq).as_deref().and_then(counted) else { return };
         let add = |more_mib: u32| move |key: &mut ClassKey| key.disk_mib = key.disk_mib.saturating_add(more_mib);
         let raised_mib = rounded(inputs.usual_mib.into());
         if raised_mib > usual_mib && self.reclass_task(seq, add(raised_mib - usual_mib), effects) {
@@ -40,7 +40,7 @@ impl Machine {
 
     /// Gives the jobs after the scouts what these have needed, and says so in the verdict.
     pub(super) fn learn(&mut self, seq: u64, memory_mib: u32, effects: &mut Effects) {
-        let task = &self.tasks[&seq];
+        let task = self.tasks.live(seq);
         let Some(plan) = &task.plan else { return };
         let before = self.classes.get(task.class).key.clone();
         let (learned, first) = (Learned::of(plan, &before, memory_mib), task.first() + u64::from(plan.policy.scouts));
@@ -50,7 +50,7 @@ impl Machine {
             self.reclass(job, |key| learned.apply(key), effects);
         }
         self.reclass_task(seq, |key| learned.apply(key), effects);
-        let told = Learned::told(&before, &self.classes.get(self.tasks[&seq].class).key);
+        let told = Learned::told(&before, &self.classes.get(self.tasks.live(seq).class).key);
         let plan = self.tasks.edit(seq).and_then(|task| task.plan.as_mut()).expect("just looked at");
         plan.progress.verdict = format!("{}{told}", plan.progress.verdict).into();
         if self.level.keeps_estimates() {
@@ -71,7 +71,7 @@ impl Machine {
     /// If an attempt lacked memory while it had only its scouts' estimate: the job's real limit, MiB; 0: none. Pilots
     /// cannot tell the two apart, and kill a job that exceeds the estimate.
     pub(super) fn outgrew_estimate(&self, job: &Job, report: &Report) -> Option<u32> {
-        self.tasks[&job.task].memory_limit_mib(&self.classes.get(job.class).key).filter(|_| lacked_memory(report))
+        self.tasks.live(job.task).memory_limit_mib(&self.classes.get(job.class).key).filter(|_| lacked_memory(report))
     }
 
     /// Sets what the next attempt of a job needs. `None`: the same as this one.
@@ -99,7 +99,7 @@ impl Machine {
     /// Gives failed jobs that run again what a further attempt would have got. `ended`: their task, unless it is live.
     pub(super) fn more_for_retry(&self, seq: u64, ended: Option<&EndedTask>, jobs: &mut [(EndedJob, Bytes)]) {
         let of_ended = || ended?.parts().map(|(step, _)| step).find(|step| step.seq == seq);
-        let task = self.task(seq).or_else(of_ended);
+        let task = self.tasks.whole(seq).or_else(of_ended);
         let plan = task.and_then(|task| task.plan.as_ref());
         let rules = plan.map_or(&[][..], |plan| &plan.policy.rules);
         let is_new = self.level.raises_needs();

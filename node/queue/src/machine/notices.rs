@@ -37,14 +37,14 @@ impl Machine {
         let rests =
             |step: &Task| step.role == Some(Role::Watch) && step.rest_len() > 0 && step.rest_state == JobState::Defined;
         let is_idle =
-            notices.state.is_none() && !notices.targets.is_empty() && !steps().any(|step| runs(step) || rests(step));
-        steps().map(Task::ended).reduce(u32::saturating_add).filter(|_| is_idle)
+            notices.state.is_none() && !notices.targets.is_empty() && !steps().any(|step| runs(&step) || rests(&step));
+        steps().map(|step| step.ended()).reduce(u32::saturating_add).filter(|_| is_idle)
     }
 
     /// Makes a task's present state news, until the task changes.
     pub(super) fn note_stall(&mut self, task: u64, effects: &mut Effects) {
         if self.notices.get(&task).and_then(|notices| self.idle(notices)).is_some() {
-            let state = self.steps(task).map_or_else(|| self.tasks[&task].state(), |steps| steps.state());
+            let state = self.steps(task).map_or_else(|| self.tasks.live(task).state(), |steps| steps.state());
             self.note_state(task, Some(state), effects);
         }
     }
@@ -60,7 +60,7 @@ impl Machine {
     pub(super) fn note_pause(&mut self, task: u64, effects: &mut Effects) {
         let Some(record) = self.task(task).filter(|_| self.notices.contains_key(&task)) else { return };
         let is_paused = |task: &Task| task.is_paused() && task.state() == TaskState::Paused;
-        let paused = self.steps(task).map_or_else(|| is_paused(record), |steps| steps.iter().any(is_paused));
+        let paused = self.steps(task).map_or_else(|| is_paused(&record), |steps| steps.iter().any(is_paused));
         self.note_state(task, paused.then_some(TaskState::Paused), effects);
     }
 

@@ -30,7 +30,7 @@ impl Machine {
             }
             Step::Go { memory_mib, verdict } => {
                 plan.progress.verdict = verdict;
-                let task = &self.tasks[&task_seq];
+                let task = self.tasks.live(task_seq);
                 let waste = task.plan.as_ref().and_then(|plan| plan.waste(&self.classes.get(task.class).key));
                 match self.level.learns_from_scouts() {
                     true => self.learn(task_seq, memory_mib, effects),
@@ -116,7 +116,7 @@ impl Machine {
 
     /// After the end of a job: holds the others if too many have failed, or closes them if enough have finished.
     pub(super) fn weigh(&mut self, task_seq: u64, pending: &mut Vec<End>, effects: &mut Effects) {
-        let Some((stage, verdict)) = self.tasks.get(&task_seq).and_then(|task| task.next_stage()) else { return };
+        let Some((stage, verdict)) = self.tasks.get(task_seq).and_then(|task| task.next_stage()) else { return };
         let plan = self.tasks.edit(task_seq).and_then(|task| task.plan.as_mut()).expect("it has a next stage");
         (plan.progress.stage, plan.progress.verdict) = (stage, verdict.as_str().into());
         if stage == Stage::Paused {
@@ -150,7 +150,7 @@ impl Machine {
                 let task = self.task_of(seq)?;
                 (task.is_paused() || self.jobs.get(seq).is_some_and(waits)).then_some(task.seq)
             }
-            Target::Rest(seq) => self.tasks.get(&seq).filter(|task| task.is_paused()).map(|task| task.seq),
+            Target::Rest(seq) => self.tasks.get(seq).filter(|task| task.is_paused()).map(|task| task.seq),
             Target::Whole(_) | Target::Range(..) => None,
         };
         targets.iter().filter_map(task).collect()
@@ -159,7 +159,7 @@ impl Machine {
     /// Opens a plan once every job that it kept waiting or held has been released individually.
     pub(super) fn open_if_released(&mut self, task_seq: u64) {
         let waits = |reason| self.gated(task_seq, reason).next().is_some();
-        let task = &self.tasks[&task_seq];
+        let task = self.tasks.live(task_seq);
         let released = match task.is_paused() {
             true => task.counts[JobState::Throttled as usize] == 0,
             false => task.rest_len() == 0 && ![Reason::AfterTasks, Reason::Scouts].into_iter().any(waits),
@@ -180,7 +180,7 @@ impl Machine {
     }
 
     pub(super) fn jobs_of(&self, task_seq: u64) -> impl Iterator<Item = &Job> {
-        let task = &self.tasks[&task_seq];
+        let task = self.tasks.live(task_seq);
         let end = task.first() + u64::from(task.jobs);
         self.jobs.from(task.first()).take_while(move |job| job.seq < end)
     }
@@ -189,7 +189,7 @@ impl Machine {
     /// start time, or is ready. `reason`: why it waits for the time.
     pub(super) fn advance(&mut self, seq: u64, reason: Reason, effects: &mut Effects) {
         let job = self.jobs.get(seq).expect("the caller holds a live job");
-        let (unmet, ready_ms, task) = (job.unmet, job.ready_ms, &self.tasks[&job.task]);
+        let (unmet, ready_ms, task) = (job.unmet, job.ready_ms, &self.tasks.live(job.task));
         let closed = task.position(seq).and_then(|position| task.closed(position));
         match (unmet, closed) {
             (0, None) => self.make_ready(seq, ready_ms, reason, effects),

@@ -31,11 +31,11 @@ impl Machine {
 
     /// Changes the class of a task, which its array jobs without a record have too.
     pub(super) fn reclass_task(&mut self, seq: u64, change: impl FnOnce(&mut ClassKey), effects: &mut Effects) -> bool {
-        let Some(task) = self.tasks.get(&seq) else { return false };
+        let Some(task) = self.tasks.get(seq) else { return false };
         let (old, state, count) = (task.class, task.rest_state, task.rest_len());
         let Some(new) = self.changed(old, change) else { return false };
         if new != old {
-            let (_, own) = self.tasks[&seq].rest_by_class()[0];
+            let (_, own) = self.tasks.live(seq).rest_by_class()[0];
             self.classes.counts_mut(old)[state as usize] -= own;
             self.classes.counts_mut(new)[state as usize] += own;
             self.tasks.edit(seq).expect("just looked at").class = new;

@@ -71,7 +71,8 @@ impl Machine {
                     (job.map_or(Some(ActRefusal::Ended), |job| self.refusal(&job, action)), 1, seq)
                 }
                 Target::Rest(seq) => {
-                    let task = self.tasks.get(&seq);
+                    let task = self.tasks.get(seq);
+                    let task = task.as_deref();
                     (task.and_then(|task| rest_refusal(task, action)), task.map_or(0, |task| task.rest_len()), seq)
                 }
                 Target::Whole(seq) => (None, self.would_act_on_whole(seq, action), seq),
@@ -88,8 +89,10 @@ impl Machine {
     pub(super) fn held_among(&self, targets: &[Target]) -> Vec<Target> {
         let is_rest_held = |task: Option<&Task>| task.is_some_and(|task| task.rest_state == JobState::Throttled);
         let is_held = |target: &Target| match *target {
-            Target::Job(seq) => self.jobs.get(seq).map_or_else(|| is_rest_held(self.task_of(seq)), Job::is_held),
-            Target::Rest(seq) => is_rest_held(self.task(seq)),
+            Target::Job(seq) => {
+                self.jobs.get(seq).map_or_else(|| is_rest_held(self.task_of(seq).as_deref()), Job::is_held)
+            }
+            Target::Rest(seq) => is_rest_held(self.task(seq).as_deref()),
             Target::Whole(seq) => self.workflows.get(&seq).is_some_and(|workflow| workflow.held),
             Target::Range(..) => false,
         };
@@ -100,7 +103,7 @@ impl Machine {
     pub(super) fn refusal(&self, job: &Job, action: &Action) -> Option<ActRefusal> {
         let same = |same: bool| same.then_some(ActRefusal::Same);
         match action {
-            _ if is_spared(&self.tasks[&job.task], action) => Some(ActRefusal::Same),
+            _ if is_spared(&self.tasks.live(job.task), action) => Some(ActRefusal::Same),
             Action::Finish(_) | Action::Hold(_) if job.state.is_leased() => {
                 let held = matches!(action, Action::Hold(_)) && job.reason == Reason::Held;
                 if !self.level.holds_leased_jobs() {

@@ -18,8 +18,8 @@ impl Machine {
         let Some(job) = self.jobs.get(result.seq) else {
             let unmade = |task: &Task| task.position(result.seq).is_some_and(|at| task.is_unmade(at));
             let never = result.seq >= self.next_seq
-                || self.tasks.contains_key(&result.seq)
-                || self.task_of(result.seq).is_some_and(unmade);
+                || self.tasks.contains(result.seq)
+                || self.task_of(result.seq).as_deref().is_some_and(unmade);
             return Err(if never { Code::NotFound } else { Code::AlreadyEnded });
         };
         if job.attempt != result.attempt {
@@ -64,7 +64,8 @@ impl Machine {
                 self.end_job(seq, JobState::Finished, Reason::None, report, effects);
             }
             Outcome::Failed | Outcome::FailedForGood | Outcome::Cancelled if leased => {
-                let rules = self.tasks[&task].plan.as_ref().map_or(&[][..], |plan| &plan.policy.rules);
+                let plan = self.tasks.whole(task).and_then(|task| task.plan.as_ref());
+                let rules = plan.map_or(&[][..], |plan| &plan.policy.rules);
                 let then = match (Rule::find(rules, &report), result.then) {
                     // The leader has fitted the task's rule to the workers that it knows.
                     (Some(Then::Memory { .. }), Some(fitted @ Then::Memory { .. })) if self.level.raises_needs() => {

@@ -60,7 +60,7 @@ impl Machine {
 
     /// Whether other jobs of a live job's task are running.
     pub(crate) fn others_run(&self, job: &Job) -> bool {
-        self.tasks[&job.task].counts[JobState::Running as usize] > u32::from(job.state == JobState::Running)
+        self.tasks.live(job.task).counts[JobState::Running as usize] > u32::from(job.state == JobState::Running)
     }
 
     /// Holds all jobs of a task that no worker can start. Holding them one by one would take so long that a large task

@@ -53,7 +53,7 @@ impl Machine {
         let Some(task) = self.task(seq).filter(|task| task.unique_key().is_some()) else { return };
         self.task_bytes -= task.memory_bytes();
         self.tasks.free_key(seq);
-        self.task_bytes += self.tasks[&seq].memory_bytes();
+        self.task_bytes += self.tasks.live(seq).memory_bytes();
     }
 
     /// Makes the body type a part of the classes, so that only workers that understand it get the jobs.
@@ -181,7 +181,7 @@ impl Machine {
 
     fn make_jobs(&mut self, task_seq: u64, class: ClassId, submit: &Submit, effects: &mut Effects) {
         let due = submit.not_before_ms <= self.now_ms;
-        let task = &self.tasks[&task_seq];
+        let task = self.tasks.live(task_seq);
         let (last_attempt, mut counts) = (task.retry.max_attempts, task.counts);
         let unmet = task.deps().map_or_else(Vec::new, |deps| deps.unmet(submit.jobs.len()));
         for (at, new) in submit.jobs.iter().enumerate() {

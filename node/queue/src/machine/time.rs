@@ -65,7 +65,7 @@ impl Machine {
         let now_ms = self.now_ms;
         let late = self.jobs.from(0).filter(|job| job.changed_ms.max(job.leased_ms).max(job.started_ms) > now_ms);
         for (seq, task) in late.map(|job| (job.seq, job.task)).collect::<Vec<_>>() {
-            let task = &self.tasks[&task];
+            let task = self.tasks.live(task);
             let job = self.jobs.edit(seq).expect("just looked at");
             if job.ready_ms != task.not_before_ms || task.role == Some(Role::Watch) {
                 job.ready_ms = moved(job.ready_ms);
@@ -75,7 +75,7 @@ impl Machine {
         }
         let watch_ms = |task: &Task| if task.role == Some(Role::Watch) { task.not_before_ms } else { 0 };
         let newest_ms = |task: &Task| task.rest_end.map_or(0, |end| end.time_ms).max(task.created_ms);
-        let late = self.tasks.values().filter(|task| newest_ms(task).max(watch_ms(task)) > now_ms);
+        let late = self.tasks_from(0).filter(|task| newest_ms(task).max(watch_ms(task)) > now_ms);
         for seq in late.map(|task| task.seq).collect::<Vec<_>>() {
             let task = self.tasks.edit(seq).expect("just looked at");
             task.created_ms = moved(task.created_ms);

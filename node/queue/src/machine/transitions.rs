@@ -122,7 +122,7 @@ impl Machine {
         }
         let output = if task.role.is_some() && state == JobState::Finished { task.number_output(seq) } else { None };
         let (task, role) = (task.seq, task.role);
-        let step = role.map(|role| StepOf { workflow: self.number_of(&self.tasks[&task]), role });
+        let step = role.map(|role| StepOf { workflow: self.number_of(&self.tasks.live(task)), role });
         job.state = state;
         job.reason = reason;
         job.changed_ms = self.now_ms;
@@ -151,12 +151,12 @@ impl Machine {
         pending: &mut Vec<End>,
         effects: &mut Effects,
     ) {
-        let task = self.tasks.get(&task_seq).expect("a task lives as long as its jobs");
+        let task = self.tasks.get(task_seq).expect("a task lives as long as its jobs");
         if state != JobState::Failed && task.plan.is_none() && task.deps().is_none() {
             return if task.is_live() { self.touch(task_seq) } else { self.settle_task(task_seq, effects) };
         }
         self.tell_children(task_seq, seq, state, pending, effects);
-        let task = self.tasks.get(&task_seq).expect("a task lives as long as its jobs");
+        let task = self.tasks.get(task_seq).expect("a task lives as long as its jobs");
         // Only once, when the limit is exceeded. Jobs that are still running then are not retried if they fail.
         if state == JobState::Failed
             && task.too_many_failed()
@@ -179,7 +179,7 @@ impl Machine {
         pending: &mut Vec<End>,
         effects: &mut Effects,
     ) {
-        let task = self.tasks.get(&task_seq).expect("a task lives as long as its jobs");
+        let task = self.tasks.get(task_seq).expect("a task lives as long as its jobs");
         let Some(deps) = task.deps() else { return };
         let position = task.position(seq).expect("the job is the task's");
         let first = task.first();
@@ -196,7 +196,7 @@ impl Machine {
 
     /// Jobs of a task that have a record and no lease.
     pub(super) fn unleased(&self, task_seq: u64) -> Vec<u64> {
-        let Some(task) = self.tasks.get(&task_seq) else { return Vec::new() };
+        let Some(task) = self.tasks.get(task_seq) else { return Vec::new() };
         let end = task.first() + u64::from(task.jobs);
         let jobs = self.jobs.from(task.first()).take_while(|j| j.seq < end);
         jobs.filter(|j| !j.state.is_leased()).map(|j| j.seq).collect()
@@ -238,7 +238,7 @@ impl Machine {
     /// Moves a task to the archive if all its jobs have ended. A step waits for its workflow.
     pub(super) fn settle_task(&mut self, seq: u64, effects: &mut Effects) {
         self.touch(seq);
-        if self.tasks.get(&seq).is_none_or(|t| t.is_live() || t.role.is_some()) {
+        if self.tasks.get(seq).is_none_or(|t| t.is_live() || t.role.is_some()) {
             return;
         }
         let mut task = self.tasks.remove(seq).expect("just looked at");

@@ -65,7 +65,7 @@ impl Submit {
 }
 
 /// How often and when to retry failed or lost attempts. Times in ms.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RetryPolicy {
     pub max_attempts: u32,
     /// Wait before the second attempt.

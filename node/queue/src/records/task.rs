@@ -5,6 +5,7 @@ mod encoding;
 pub(crate) mod near;
 mod remake;
 pub(crate) mod rest;
+pub(crate) mod single;
 
 use super::class::{ClassId, ClassKey};
 use super::dependencies::Dependencies;
@@ -14,6 +15,7 @@ use super::plan::Step;
 use super::plan::feed::Feed;
 use super::plan::{Plan, Rank, Stage};
 use super::submit::Submit;
+use crate::base::codec::shared;
 use crate::base::limits::ATTEMPTS_MAX;
 use moso_proto::state::STATES;
 use moso_proto::step::Role;
@@ -29,7 +31,7 @@ pub struct Task {
     /// Sequence number: the lower part of the id. Its jobs have the next `jobs` numbers.
     pub seq: u64,
     pub jobs: u32,
-    pub name: Box<str>,
+    pub name: Arc<str>,
     /// Class of jobs without their own.
     pub class: ClassId,
     /// Priority of jobs without their own.
@@ -50,7 +52,7 @@ pub struct Task {
     /// If more jobs fail, the rest are closed; 0: no limit.
     pub max_failed: u32,
     /// Tells workers how to interpret bodies.
-    pub body_type: Box<str>,
+    pub body_type: Arc<str>,
     /// The client's submission id.
     pub submission: [u8; 16],
     /// Whether this is an array: its jobs share a body, and get a record when they are leased or asked for.
@@ -74,7 +76,7 @@ pub struct Task {
     pub(super) origin: Option<Box<Origin>>,
 }
 
-// Most tasks have one job, so a task costs about as much as two jobs. It must not grow by accident.
+// A task costs about as much as two jobs. It must not grow by accident.
 const _: () = assert!(size_of::<Task>() <= 256);
 
 impl Task {
@@ -84,7 +86,7 @@ impl Task {
         Task {
             seq,
             jobs,
-            name: submit.name.clone(),
+            name: shared(&submit.name),
             class,
             priority: submit.priority,
             created_ms: now_ms,
@@ -96,7 +98,7 @@ impl Task {
             allows_overlap: submit.allows_overlap,
             max_running: submit.max_running,
             max_failed: submit.max_failed,
-            body_type: submit.body_type.clone(),
+            body_type: shared(&submit.body_type),
             submission: submit.submission,
             array,
             room,
@@ -328,12 +330,12 @@ impl Task {
         self.expires_at_ms > 0 && self.expires_at_ms <= now_ms
     }
 
-    /// Estimated memory, bytes. Does not change while the task is live.
+    /// Estimated memory of its dependencies, plan and origin, bytes.
     pub fn memory_bytes(&self) -> usize {
         let (deps, plan) =
             (self.deps.as_ref().map_or(0, |d| d.memory_bytes()), self.plan.as_ref().map_or(0, |p| p.memory_bytes()));
         let origin = self.origin.as_deref().map_or(0, Origin::memory_bytes);
-        size_of::<Task>() + self.name.len() + self.body_type.len() + deps + plan + origin
+        deps + plan + origin
     }
 }
 

@@ -131,7 +131,7 @@ pub fn window(machine: &Machine) -> String {
 
 pub fn show(machine: &Machine) -> String {
     let mut out = format!("live {} ended {} sessions {}\n", machine.live(), machine.ended_jobs(), machine.sessions());
-    let tasks = machine.tasks_from(0).map(task_line);
+    let tasks = machine.tasks_from(0).map(|task| task_line(&task));
     let jobs = machine.jobs().from(0).map(|job| job_line(machine, job));
     let classes = machine.classes().iter().map(|(id, _)| class_line(machine, id));
     for line in tasks.chain(jobs).chain(classes) {
@@ -147,7 +147,7 @@ pub fn effects(machine: &Machine, effects: &Effects) -> String {
         writeln!(out, "{}", class_line(machine, *id)).unwrap();
     }
     for seq in effects.tasks.iter().collect::<BTreeSet<_>>() {
-        let line = machine.task(*seq).map_or_else(|| format!("task {seq}: gone"), task_line);
+        let line = machine.task(*seq).as_deref().map_or_else(|| format!("task {seq}: gone"), task_line);
         writeln!(out, "{line}").unwrap();
     }
     for seq in effects.jobs.iter().collect::<BTreeSet<_>>() {

@@ -194,7 +194,7 @@ impl Child {
 
     fn end_jobs(&mut self, count: usize, outcome: Outcome) {
         let Some(work) = self.machine.task(TASK) else { return };
-        self.apply(&lease(&self.machine, work, count));
+        self.apply(&lease(&self.machine, &work, count));
         let leased = self.machine.jobs().from(0).filter(|job| job.state.is_leased());
         let results =
             leased.map(|job| JobResult { seq: job.seq, attempt: job.attempt, outcome, report: None, then: None });

@@ -122,7 +122,7 @@ impl Child {
                 (!is_delayed).then_some(proposal)
             }
             Op::Deliver(index) => (!self.proposals.is_empty()).then(|| index.get(&self.proposals).clone()),
-            Op::Lease(count) => Some(lease(&self.machine, self.machine.task(TASK)?, count)),
+            Op::Lease(count) => Some(lease(&self.machine, &*self.machine.task(TASK)?, count)),
             Op::Report(outcome) => {
                 let leased = self.machine.jobs().from(0).filter(|job| job.state.is_leased());
                 let results = leased.map(|job| JobResult {

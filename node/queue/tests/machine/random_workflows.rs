@@ -57,7 +57,7 @@ pub enum On {
 impl On {
     /// `None`: there is nothing to apply it to.
     pub fn command(&self, index: &Index, machine: &Machine, store: &Store) -> Option<Command> {
-        let live = machine.tasks_from(0).map(|task| (machine.number_of(task), task.clone()));
+        let live = machine.tasks_from(0).map(|task| (machine.number_of(&task), task.into_owned()));
         let ended = store
             .ended_workflows()
             .flat_map(|ended| ended.parts().map(|(step, _)| (ended.task.seq, step.clone())).collect::<Vec<_>>());

@@ -164,6 +164,7 @@ impl Store {
     /// What a leader reads before jobs of a task run again.
     pub fn archived(&self, machine: &Machine, task: u64) -> Option<ArchivedTask> {
         let live = machine.task(task);
+        let live = live.as_deref();
         let ended = match live {
             Some(task) => machine.record_of(task),
             None => self.ended(machine, task)?,

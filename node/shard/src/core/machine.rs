@@ -103,6 +103,11 @@ pub trait Machine: Sized {
 
 /// Batches commands that are proposed as one log entry.
 pub trait Entry: Default {
+    /// An empty entry that will probably grow to this size.
+    fn expecting(_bytes: usize) -> Self {
+        Self::default()
+    }
+
     /// Whether a command of this length still fits.
     fn has_room(&self, bytes: usize) -> bool;
     /// Adds an encoded command.

@@ -18,8 +18,8 @@ use std::sync::Arc;
 pub struct Leading {
     pub ready: ReadyJobs,
     pub leases: LeaseTable,
-    /// Jobs and tasks to wake, by wall-clock time.
-    timers: BTreeMap<u64, Vec<u64>>,
+    /// Jobs and tasks to wake: by wall-clock time and first number, the end of a run of numbers.
+    timers: BTreeMap<(u64, u64), u64>,
     /// Phases reported by workers but not proposed yet.
     pub phases: Vec<(u64, u32, u8)>,
     /// Reports of held leases that are not compared yet.
@@ -64,11 +64,11 @@ impl Leading {
             second_ms: now_ms,
             pruned_ms: now_ms,
             scouted: BTreeSet::new(),
-            pending: machine.tasks_from(0).filter(|task| task.is_pending()).map(|task| task.seq).collect(),
+            pending: machine.large_tasks_from(0).filter(|task| task.is_pending()).map(|task| task.seq).collect(),
             waits: None,
             met: BTreeMap::new(),
         };
-        for task in machine.tasks_from(0) {
+        for task in machine.large_tasks_from(0) {
             if task.plan.as_ref().is_some_and(|plan| plan.progress.stage == Stage::Scouts) {
                 leading.scouted.insert(task.seq);
             }
@@ -96,7 +96,11 @@ impl Leading {
     fn timer(&mut self, machine: &Machine, time_ms: u64, seq: u64) {
         let expires = machine.task(seq).is_some_and(|task| task.expires_at_ms == time_ms);
         let due_ms = machine.jumps().due_ms(time_ms, if expires { EXPIRY_DOUBT_MS } else { START_DOUBT_MS });
-        self.timers.entry(due_ms).or_default().push(seq);
+        let end = self.timers.remove(&(due_ms, seq + 1)).unwrap_or(seq + 1);
+        match self.timers.range_mut((due_ms, 0)..=(due_ms, seq)).next_back() {
+            Some((_, before)) if *before >= seq => *before = end.max(*before),
+            _ => drop(self.timers.insert((due_ms, seq), end)),
+        }
     }
 
     /// Updates the leader's state after an entry was applied.
@@ -129,16 +133,13 @@ impl Leading {
     /// Removes and returns jobs and tasks due at `wall_ms`.
     pub fn due(&mut self, wall_ms: u64, max: usize) -> Vec<u64> {
         let mut out = Vec::new();
-        while let Some(mut timer) = self.timers.first_entry().filter(|t| *t.key() <= wall_ms) {
-            let jobs = timer.get_mut();
-            while out.len() < max {
-                let Some(seq) = jobs.pop() else { break };
-                out.push(seq);
-            }
-            if !jobs.is_empty() {
-                break;
-            }
-            timer.remove();
+        while out.len() < max
+            && let Some(timer) = self.timers.first_entry().filter(|timer| timer.key().0 <= wall_ms)
+        {
+            let ((due_ms, first), end) = timer.remove_entry();
+            let rest = end.min(first + (max - out.len()) as u64);
+            out.extend(first..rest);
+            self.timers.extend((rest < end).then_some(((due_ms, rest), end)));
         }
         out
     }
@@ -182,10 +183,10 @@ impl Leading {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.ready.index().entries() as usize * 16
+        self.ready.index().entries() as usize * 72
             + self.leases.memory_bytes()
             + self.settlements.memory_bytes()
-            + self.timers.len() * 64
+            + self.timers.len() * 48
             + self.phases.capacity() * 16
     }
 }

@@ -82,7 +82,7 @@ impl TimeoutTable {
         if waits.iter().all(|&state| self.rows[state as usize].is_empty()) {
             return 0;
         }
-        for (seen, task) in machine.tasks_from(from).enumerate() {
+        for (seen, task) in machine.large_tasks_from(from).enumerate() {
             if seen == SWEEP_JOBS_MIN || late.len() >= COMMAND_JOBS_MAX {
                 return task.seq;
             }
@@ -115,7 +115,7 @@ impl TimeoutTable {
             self.check(machine, job, now_ms).into_iter().for_each(|found| add(job.class, job.state, found.fail, 1));
         }
         for task in machine.tasks_from(from).take_while(|task| task.seq < end) {
-            let found = self.late_rest(machine, task, now_ms);
+            let found = self.late_rest(machine, &task, now_ms);
             found.into_iter().for_each(|(fail, _)| add(task.class, task.rest_state, fail, task.rest_len()));
         }
         (late, next)

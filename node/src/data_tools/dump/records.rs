@@ -77,7 +77,7 @@ fn dump_machine(machine: &Machine, printer: &mut Printer<'_>) -> io::Result<()> 
         printer.print(&line)?;
     }
     for task in machine.tasks_from(0) {
-        printer.print(&task_line("task", shard, task))?;
+        printer.print(&task_line("task", shard, &task))?;
     }
     for schedule in machine.schedules() {
         printer.print(&schedule_line(shard, schedule))?;

@@ -48,7 +48,7 @@ pub fn verify(store: &StateStore, machine: &Machine, report: &mut Report<'_>, ar
         );
         report.finding(format_args!("shard {shard}"), what, Remedy::ReplaceReplica(shard));
     }
-    let live = machine.tasks_from(0).filter_map(|task| expected(task, task.created_ms));
+    let live = machine.tasks_from(0).filter_map(|task| expected(&task, task.created_ms));
     name_some(shard, &incomplete(&archive, live), "has jobs that have ended but are missing from the archive", report);
     let ended = archive.tasks.iter().copied();
     name_some(

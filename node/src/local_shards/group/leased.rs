@@ -15,7 +15,7 @@ pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<
     Some(LeasedJob {
         seq,
         body: core.body(at).map_or(Body::Stored(at), Body::Here),
-        task: machine.number_of(task),
+        task: machine.number_of(&task),
         index: task.position(seq).unwrap_or(0),
         attempt,
         spare_attempt: attempt < job.last_attempt,

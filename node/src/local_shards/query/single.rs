@@ -54,6 +54,7 @@ impl JobInMemory {
             (None, _) => None,
         };
         let task = machine.task_of(seq);
+        let task = task.as_deref();
         let unmade = || {
             let task = task.filter(|t| t.array)?;
             let position = task.position(seq)?;
@@ -136,7 +137,7 @@ impl ShardQuery<'_> {
     pub(super) async fn task(&self, seq: u64) -> Result<v1::TaskView, Fault> {
         let (shard, meta, of_live) = (ShardId(self.shard), self.meta.clone(), self.meta.clone());
         let live = move |machine: &Machine| {
-            machine.task(seq).filter(|task| task.is_task()).map(|task| views::live_task(machine, task, &of_live))
+            machine.task(seq).filter(|task| task.is_task()).map(|task| views::live_task(machine, &task, &of_live))
         };
         live_or_stored(self.local, self.shard, live, Wanted::tasks([seq]), move |peeked| {
             let ended = peeked.ended_task(seq)?.ok_or_else(|| not_found("task", shard.id(seq)))?;

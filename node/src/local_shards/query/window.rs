@@ -61,6 +61,7 @@ pub(super) async fn live(local: &LocalShards, shard: u16, step: u64, from: u32) 
     let (store, node_state) = (store_of(local, shard)?, local.node_state.clone());
     let read = move |s: crate::shared_state::request::ConfirmedState<'_>| {
         let (machine, record) = (s.machine, s.machine.task(step));
+        let record = record.as_deref();
         let positions = record.map_or(0..0, |record| positions(record, from));
         let jobs = machine.jobs().from(step + 1 + u64::from(positions.start)).map(|job| job.seq);
         let jobs = jobs.take_while(|&job| job <= step + u64::from(positions.end)).collect();

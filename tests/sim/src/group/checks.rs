@@ -34,7 +34,7 @@ pub(super) fn check_order(
     let better = machine.jobs().from(0).find(|job| {
         let key = &machine.classes().get(job.class).key;
         waits(job.seq).is_some()
-            && !machine.task(job.task).is_some_and(|task| machine.may_have_expired(task))
+            && !machine.task(job.task).is_some_and(|task| machine.may_have_expired(&task))
             // A task with a limit offers only some of its jobs. The simulation of the scheduler checks which.
             && machine.task(job.task).is_some_and(|task| task.max_running() == 0)
             && queues.contains(&key.queue)

@@ -51,7 +51,7 @@ fn due_in(machine: &Machine) -> Due {
 }
 
 fn record(machine: &Machine) -> EndedTask {
-    machine.record_of(machine.task(TASK).unwrap())
+    machine.record_of(&machine.task(TASK).unwrap())
 }
 
 /// The record of a downstream task whose only job has ended in this state.

@@ -63,7 +63,7 @@ impl ReadyJobs {
 
     pub fn startable(&self, machine: &Machine) -> Startable {
         let throttles = self.throttles.iter().filter_map(|(seq, throttle)| Some((throttle, machine.task(*seq)?)));
-        Startable::without(throttles.flat_map(|(throttle, task)| throttle.held(machine, task)))
+        Startable::without(throttles.flat_map(|(throttle, task)| throttle.held(machine, &task)))
     }
 
     fn rebuild(&mut self, machine: &Machine) {
@@ -72,11 +72,11 @@ impl ReadyJobs {
         self.feeds.clear();
         for task in machine.tasks_from(0) {
             if task.max_running() == 0 {
-                self.add_task(machine, task, &mut Vec::new());
+                self.add_task(machine, &task, &mut Vec::new());
             } else {
                 let throttle = self.throttles.entry(task.seq).or_default();
                 throttle.index_replaced();
-                add(&self.index, machine, task, &throttle.offer(machine, task), None);
+                add(&self.index, machine, &task, &throttle.offer(machine, &task), None);
             }
         }
         self.feed(machine);
@@ -112,15 +112,15 @@ impl ReadyJobs {
         for run in ready.collect::<Vec<_>>().chunk_by(|a, b| (a.task, is_returned(a)) == (b.task, is_returned(b))) {
             let Some(task) = machine.task(run[0].task).filter(|task| task.max_running() == 0) else { continue };
             let jobs: Vec<_> = run.iter().map(|job| Popped::new(job.seq, job.class, job.priority)).collect();
-            add(&self.index, machine, task, &jobs, is_returned(run[0]).then(|| task.rank().due_ms(task.created_ms)));
+            add(&self.index, machine, &task, &jobs, is_returned(run[0]).then(|| task.rank().due_ms(task.created_ms)));
             classes.extend(jobs.chunk_by(|a, b| a.class == b.class).map(|jobs| jobs[0].class));
         }
         for task in effects.ready_arrays.iter().filter_map(|&task| machine.task(task)) {
-            self.start_feeds(task, classes);
+            self.start_feeds(&task, classes);
         }
         self.update_throttles(machine, effects, classes);
         for task in effects.ranked.iter().filter_map(|&seq| machine.task(seq)) {
-            self.requeue(machine, task, classes);
+            self.requeue(machine, &task, classes);
         }
         classes.dedup();
         self.stale += effects.unready;
@@ -170,10 +170,10 @@ impl ReadyJobs {
         for seq in tasks {
             let Some((mut throttle, task)) = self.throttles.remove(&seq).zip(machine.task(seq)) else { continue };
             if task.max_running() == 0 {
-                self.add_task(machine, task, classes);
+                self.add_task(machine, &task, classes);
                 self.feed(machine);
             } else {
-                self.add_jobs(machine, task, &throttle.offer(machine, task), classes);
+                self.add_jobs(machine, &task, &throttle.offer(machine, &task), classes);
                 self.throttles.insert(seq, throttle);
             }
         }
@@ -183,9 +183,9 @@ impl ReadyJobs {
     fn feed(&mut self, machine: &Machine) {
         let (index, withheld) = (&self.index, &mut self.withheld);
         self.feeds.retain(|&(seq, group), feed| {
-            let is_fed = |task: &&Task| task.rest_state == JobState::Activated && task.max_running() == 0;
-            let Some(task) = machine.task(seq).filter(is_fed) else { return false };
-            if machine.may_have_expired(task) {
+            let is_fed = |task: &Task| task.rest_state == JobState::Activated && task.max_running() == 0;
+            let Some(task) = machine.task(seq).filter(|task| is_fed(task)) else { return false };
+            if machine.may_have_expired(&task) {
                 *withheld = true;
                 return false;
             }
@@ -195,8 +195,8 @@ impl ReadyJobs {
             let mut left =
                 task.rest_from(feed.next).filter(|(of, _)| *of == group).flat_map(|(_, positions)| positions);
             let room = (ARRAY_FEED_MAX - feed.outstanding) as usize;
-            let jobs: Vec<_> = left.by_ref().take(room).map(|position| unmade(task, position)).collect();
-            add(index, machine, task, &jobs, None);
+            let jobs: Vec<_> = left.by_ref().take(room).map(|position| unmade(&task, position)).collect();
+            add(index, machine, &task, &jobs, None);
             feed.outstanding += jobs.len() as u32;
             // The feed ends with the last job. Those that become ready again are added directly.
             left.next().inspect(|&next| feed.next = next).is_some()
@@ -244,7 +244,7 @@ impl ReadyJobs {
     fn claim_one(&mut self, machine: &mut Machine, popped: &Popped) -> bool {
         self.count_taken(machine, popped);
         let task = || machine.task_of(popped.seq);
-        if machine.has_leapt_lately() && task().is_some_and(|task| machine.may_have_expired(task)) {
+        if machine.has_leapt_lately() && task().is_some_and(|task| machine.may_have_expired(&task)) {
             self.withheld = true;
             return false;
         }
@@ -254,7 +254,7 @@ impl ReadyJobs {
         }
         if !self.throttles.is_empty()
             && let Some(task) = task()
-            && self.throttles.get_mut(&task.seq).is_some_and(|throttle| !throttle.claim(task, popped.seq))
+            && self.throttles.get_mut(&task.seq).is_some_and(|throttle| !throttle.claim(&task, popped.seq))
         {
             return false;
         }
@@ -268,7 +268,7 @@ impl ReadyJobs {
     pub fn put_back(&self, machine: &Machine, popped: &[Popped]) {
         for job in popped {
             if let Some(task) = machine.task_of(job.seq) {
-                add(&self.index, machine, task, &[*job], Some(job.due_ms));
+                add(&self.index, machine, &task, &[*job], Some(job.due_ms));
             }
         }
     }

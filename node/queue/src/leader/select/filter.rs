@@ -10,6 +10,7 @@ use crate::records::job::Job;
 use crate::records::task::Task;
 use moso_proto::{JobState, StateSet, TaskId, TaskState, v1};
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::ops::Range;
 
 /// Selects jobs or tasks. Empty fields match everything.
@@ -187,7 +188,7 @@ impl Filter {
     }
 
     /// The live tasks and steps that may have matching jobs from this number on.
-    pub fn records<'a>(&'a self, machine: &'a Machine, from: u64) -> Box<dyn Iterator<Item = &'a Task> + 'a> {
+    pub fn records<'a>(&'a self, machine: &'a Machine, from: u64) -> Box<dyn Iterator<Item = Cow<'a, Task>> + 'a> {
         match self.by_id {
             true => Box::new(self.tasks.iter().flat_map(|&seq| machine.records_of(seq))),
             false => Box::new(machine.tasks_from(machine.task_of(from).map_or(from, |task| task.seq))),

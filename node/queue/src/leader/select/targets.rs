@@ -84,10 +84,10 @@ pub fn find(
     if filter.only_held {
         found.waiting = found.targets().into_iter().map(|target| u64::from(machine.left_waiting(target))).sum();
         let is_rest_held = |task: Option<&Task>| task.is_some_and(|task| task.rest_state == JobState::Throttled);
-        found.rests.retain(|&(seq, jobs)| jobs == 0 || is_rest_held(machine.task(seq)));
+        found.rests.retain(|&(seq, jobs)| jobs == 0 || is_rest_held(machine.task(seq).as_deref()));
         found.jobs.retain(|&seq| match machine.job(seq) {
             Some(job) => !matches!(job.state, JobState::Defined | JobState::Waiting),
-            None => is_rest_held(machine.task_of(seq)),
+            None => is_rest_held(machine.task_of(seq).as_deref()),
         });
     }
     found
@@ -128,13 +128,13 @@ fn search(
                 let is_idle = machine.records_of(task.seq).all(|step| !step.is_live());
                 if may(Asked { jobs: is_idle.into(), ..whole }) {
                     found.rests.push((task.seq, 0));
-                    found.unrecorded.extend(machine.records_of(task.seq).filter_map(spare));
+                    found.unrecorded.extend(machine.records_of(task.seq).filter_map(|step| spare(&step)));
                 }
             }
-            if task.rest_len() > 0 && filter.rest(machine, task) && may(rest(task.rest_len())) {
+            if task.rest_len() > 0 && filter.rest(machine, &task) && may(rest(task.rest_len())) {
                 found.rests.push((task.seq, task.rest_len()));
                 let (mut ranges, room) = (task.rest_numbers(), limit.saturating_sub(found.len()));
-                found.unrecorded.extend(ranges.by_ref().take(room).chain(spare(task).filter(|_| task.role.is_none())));
+                found.unrecorded.extend(ranges.by_ref().take(room).chain(spare(&task).filter(|_| task.role.is_none())));
                 cut = ranges.next().map(|(start, _)| start);
             }
         }
@@ -168,7 +168,7 @@ fn named(machine: &Machine, filter: &Filter, found: &mut Targets, may: &mut dyn 
     for &seq in &filter.jobs {
         let class = |class| &machine.classes().get(class).key;
         let is_task_named =
-            machine.task_of(seq).is_some_and(|task| filter.tasks.binary_search(&machine.number_of(task)).is_ok());
+            machine.task_of(seq).is_some_and(|task| filter.tasks.binary_search(&machine.number_of(&task)).is_ok());
         match machine.job(seq) {
             // The search of its task finds it.
             Some(_) if is_task_named => {}
@@ -180,7 +180,7 @@ fn named(machine: &Machine, filter: &Filter, found: &mut Targets, may: &mut dyn 
             Some(_) => {}
             // The action creates a record for an array job without one.
             None => match machine.task_of(seq).filter(|t| t.position(seq).is_some_and(|p| t.is_unmade(p))) {
-                Some(task) if is_task_named || !filter.rest(machine, task) => {}
+                Some(task) if is_task_named || !filter.rest(machine, &task) => {}
                 Some(task) if may(Asked { class: class(task.class), priority: task.priority, id: seq, jobs: 1 }) => {
                     found.jobs.push(seq)
                 }

@@ -17,7 +17,7 @@ impl Machine {
         let (reply, paused) = (self.would_resume(targets), BTreeSet::from_iter(self.pauses_among(targets)));
         self.act(&Action::ReleaseHeld, targets, actor, effects);
         for task in paused {
-            if self.task(task).is_some_and(Task::is_paused) {
+            if self.tasks.whole(task).is_some_and(Task::is_paused) {
                 self.open_if_released(task);
             }
         }
@@ -41,7 +41,7 @@ impl Machine {
     /// Whether the job runs in a paused task that has no held job, whose release would end the pause.
     pub(crate) fn is_held_by_pause(&self, job: &Job) -> bool {
         let is_paused = |task: &Task| task.is_paused() && task.counts[JobState::Throttled as usize] == 0;
-        job.state.is_leased() && !job.is_held() && self.task(job.task).is_some_and(is_paused)
+        job.state.is_leased() && !job.is_held() && self.task(job.task).as_deref().is_some_and(is_paused)
     }
 
     pub(super) fn start_now(&mut self, targets: &[Target], actor: &str, effects: &mut Effects) -> Reply {
@@ -70,8 +70,8 @@ impl Machine {
             _ => true,
         };
         match target {
-            Target::Job(seq) => self.task_of(seq).is_some_and(|task| job_waits(task, seq)).into(),
-            Target::Rest(seq) => self.task(seq).filter(rest_waits).map_or(0, Task::rest_len),
+            Target::Job(seq) => self.task_of(seq).is_some_and(|task| job_waits(&task, seq)).into(),
+            Target::Rest(seq) => self.tasks.whole(seq).filter(rest_waits).map_or(0, Task::rest_len),
             // A task that waits for a failed one to be retried has no job to show for it, and counts as one.
             Target::Whole(seq) => {
                 let parent = self.workflows.get(&seq).and_then(|workflow| workflow.parent.as_ref());

@@ -39,7 +39,7 @@ impl Machine {
             RetentionCommand::Delete { round, tasks } => {
                 let is_live = |deletion: &Deletion| {
                     let mut numbers = deletion.jobs.iter().map(|job| job.seq).chain([deletion.task]);
-                    numbers.any(|seq| self.tasks.contains_key(&seq) || self.task_of(seq).is_some())
+                    numbers.any(|seq| self.tasks.contains(seq) || self.task_of(seq).is_some())
                 };
                 if !self.level.deletes_ended_jobs() || round != self.rounds || tasks.iter().any(is_live) {
                     let text = "the request conflicted with a concurrent retry or deletion: try again";

@@ -26,7 +26,7 @@ impl Machine {
             job.go_home();
             amend.iter().for_each(|amend| amend.apply_to(job));
         }
-        let ended = ended.filter(|_| !self.tasks.contains_key(&task));
+        let ended = ended.filter(|_| !self.tasks.contains(task));
         if let Err(refusal) =
             self.check_retry(round, task, ended.as_ref().map(|ended| &ended.0), &jobs, amend.as_deref())
         {
@@ -37,7 +37,8 @@ impl Machine {
         let revision = amend.as_ref().and_then(|amend| amend.revision.as_ref());
         let (is_revision, is_remake) =
             (revision.is_some(), revision.is_some_and(|revision| revision.settled.is_some()));
-        let record = self.task(task).or_else(|| Some(ended.as_ref()?.0.parts().find(|(part, _)| part.seq == task)?.0));
+        let live = self.task(task);
+        let record = live.as_deref().or_else(|| Some(ended.as_ref()?.0.parts().find(|(part, _)| part.seq == task)?.0));
         let goal = record.filter(|_| is_revision).map_or(0, Task::reached_goal);
         let reopens = ended.is_some();
         let reopened = ended.is_some_and(|mut ended| {
@@ -46,7 +47,7 @@ impl Machine {
             }
             self.reopen(*ended, effects)
         });
-        if reopens != reopened || !self.tasks.contains_key(&task) {
+        if reopens != reopened || !self.tasks.contains(task) {
             return Reply::Refused(Refusal::new(
                 Code::VersionMismatch,
                 "the task ended while the request was being processed: try again",
@@ -127,7 +128,7 @@ impl Machine {
 
     /// Whether these jobs include all scouts of a step of which nothing has finished. The others then wait for them again.
     fn has_failed_scouts(&self, task: u64, jobs: &[(EndedJob, Bytes)]) -> bool {
-        let step = &self.tasks[&task];
+        let step = self.tasks.live(task);
         let Some(plan) = step.plan.as_ref().filter(|plan| plan.progress.stage == Stage::Stopped) else { return false };
         let is_back = |scout: u64| {
             jobs.iter().any(|(ended, _)| ended.job.seq == scout && ended.job.attempt < self.level.leases_max())
@@ -155,7 +156,8 @@ impl Machine {
         }
         let workflow = self.workflow_of(task).or(ended.and_then(|ended| Some(&ended.workflow.as_ref()?.workflow)));
         amend.iter().try_for_each(|amend| amend.check_replaced(workflow))?;
-        let work = self.task(workflow.map_or(task, |workflow| workflow.seq)).or(ended.map(|ended| &ended.task));
+        let live = self.task(workflow.map_or(task, |workflow| workflow.seq));
+        let work = live.as_deref().or(ended.map(|ended| &ended.task));
         let changes = work.and_then(Task::revised).map_or(0, |revised| revised.changed_ms.len());
         let has_new_code = amend.and_then(|amend| amend.revision.as_ref()).is_some_and(|new| new.has_new_code);
         match workflow.is_some_and(|workflow| workflow.is_full()) || has_new_code && changes >= CHANGES_MAX {
@@ -179,7 +181,7 @@ impl Machine {
         }
         let EndedTask { mut task, key, .. } = ended;
         let end = task.first().saturating_add(u64::from(task.jobs));
-        let before = self.tasks.range(..end).next_back().map_or(0, |(_, t)| t.first() + u64::from(t.jobs));
+        let before = self.tasks.before(end).next().map_or(0, |t| t.first() + u64::from(t.jobs));
         let whole = task.jobs > 0 && task.ended() == task.jobs && task.rest.is_empty();
         let in_workflow = self.workflow_of(task.seq).is_some();
         if !whole
@@ -213,12 +215,12 @@ impl Machine {
         effects: &mut Effects,
     ) -> bool {
         let EndedJob { job: old, key, ended_ms, worker, report, .. } = ended;
-        let task = &self.tasks[&task_seq];
+        let task = self.tasks.live(task_seq);
         let has_ended =
             task.position(old.seq).is_some_and(|at| !task.is_unmade(at)) && self.jobs.get(old.seq).is_none();
         let is_counted = old.state.is_final() && task.counts[old.state as usize] > 0;
         let is_dropped = task.position(old.seq).is_some_and(|at| task.is_dropped(at));
-        let may_run = is_counted && !is_dropped && (old.state != JobState::Finished || self.can_remake(task, old.seq));
+        let may_run = is_counted && !is_dropped && (old.state != JobState::Finished || self.can_remake(&task, old.seq));
         let children: Vec<u64> = match (task.deps(), task.position(old.seq)) {
             (Some(deps), Some(at)) => deps.children(at).map(|child| task.first() + u64::from(child)).collect(),
             _ => Vec::new(),
@@ -248,7 +250,7 @@ impl Machine {
         self.note_retry(old.seq, old.attempt);
         self.classes.counts_mut(class)[JobState::Waiting as usize] += 1;
         self.tasks.recount(task_seq, old.state, JobState::Waiting);
-        if !self.tasks[&task_seq].array {
+        if !self.tasks.live(task_seq).array {
             effects.bodies.push((old.seq, body));
         }
         for child in children {
@@ -256,7 +258,7 @@ impl Machine {
                 child.unmet += 1;
             }
         }
-        if self.tasks[&task_seq].role.is_some() {
+        if self.tasks.live(task_seq).role.is_some() {
             effects.rows.push(Row::Delete(rows::ended_job(old.seq)));
         }
         effects.ended_jobs.push((old.seq, ended_ms, Bytes::new()));
@@ -265,7 +267,7 @@ impl Machine {
 
     /// Lets a job that came back wait for the live jobs on which it depends, or makes it ready.
     fn await_parents(&mut self, task_seq: u64, seq: u64, effects: &mut Effects) {
-        let task = &self.tasks[&task_seq];
+        let task = self.tasks.live(task_seq);
         let lives = |parent: &u32| self.jobs.get(task.first() + u64::from(*parent)).is_some();
         let position = task.position(seq).expect("the job is the task's");
         let unmet = task.deps().map_or(0, |deps| deps.parents(position).filter(lives).count());

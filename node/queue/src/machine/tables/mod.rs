@@ -10,6 +10,7 @@ mod classes;
 mod counters;
 mod holders;
 mod logged;
+mod paged;
 mod records;
 mod setbacks;
 mod slots;

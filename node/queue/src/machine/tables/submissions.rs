@@ -13,10 +13,17 @@ pub(crate) struct Known {
     pub content: u64,
 }
 
+/// A chunk of this many submissions is split.
+const CHUNK: usize = 128;
+
+/// IDs and records, sorted. Numbers are quicker to compare than bytes.
+type Chunk = Vec<(u128, [u8; 16])>;
+
 #[derive(Default)]
 pub(crate) struct Submissions {
-    /// By id. Numbers are quicker to compare than bytes.
-    known: BTreeMap<u128, Known>,
+    /// By the lowest ID that each may hold. IDs arrive nearly in order, which would leave a tree's nodes half empty.
+    chunks: BTreeMap<u128, Chunk>,
+    len: usize,
     /// Ids and records that the current entry has added.
     added: Vec<([u8; 16], [u8; 16])>,
     /// The current entry has forgotten the submissions with smaller ids.
@@ -27,47 +34,86 @@ pub(crate) struct Submissions {
 
 impl Submissions {
     pub fn len(&self) -> usize {
-        self.known.len()
+        self.len
     }
 
-    pub fn get(&self, id: &[u8; 16]) -> Option<&Known> {
-        self.known.get(&u128::from_be_bytes(*id))
+    pub fn memory_bytes(&self) -> usize {
+        self.len * 40
+    }
+
+    pub fn get(&self, id: &[u8; 16]) -> Option<Known> {
+        let id = u128::from_be_bytes(*id);
+        let (_, chunk) = self.chunks.range(..=id).next_back()?;
+        chunk.binary_search_by_key(&id, |(id, _)| *id).ok().map(|at| Known::decode(chunk[at].1))
     }
 
     /// In the order of their ids.
-    pub fn iter(&self) -> impl Iterator<Item = ([u8; 16], &Known)> {
-        self.known.iter().map(|(id, known)| (id.to_be_bytes(), known))
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = ([u8; 16], Known)> {
+        self.chunks.values().flatten().map(|(id, record)| (id.to_be_bytes(), Known::decode(*record)))
     }
 
     pub fn first(&self) -> Option<[u8; 16]> {
-        self.known.first_key_value().map(|(id, _)| id.to_be_bytes())
+        self.iter().next().map(|(id, _)| id)
     }
 
     pub fn has_from(&self, id: [u8; 16]) -> bool {
-        self.known.range(u128::from_be_bytes(id)..).next().is_some()
+        self.iter().next_back().is_some_and(|(last, _)| last >= id)
     }
 
     pub fn last_below(&self, id: [u8; 16]) -> Option<[u8; 16]> {
-        self.known.range(..u128::from_be_bytes(id)).next_back().map(|(id, _)| id.to_be_bytes())
+        let id = u128::from_be_bytes(id);
+        let mut earlier = self.chunks.range(..id).flat_map(|(_, chunk)| chunk);
+        earlier.rfind(|(other, _)| *other < id).map(|(other, _)| other.to_be_bytes())
     }
 
     pub fn insert(&mut self, id: [u8; 16], known: Known) {
-        self.known.insert(u128::from_be_bytes(id), known);
+        self.load(id, known.encode(), Loading);
         self.added.push((id, known.encode()));
     }
 
     pub fn forget_below(&mut self, id: [u8; 16]) {
-        self.known = self.known.split_off(&u128::from_be_bytes(id));
+        let kept = self.split_off(id);
+        self.len -= std::mem::replace(&mut self.chunks, kept).values().map(Vec::len).sum::<usize>();
         self.forgotten_below = self.forgotten_below.max(Some(id));
     }
 
     pub fn forget_from(&mut self, id: [u8; 16]) {
-        self.known.split_off(&u128::from_be_bytes(id));
+        self.len -= self.split_off(id).values().map(Vec::len).sum::<usize>();
         self.forgotten_from = Some(id);
     }
 
+    /// Takes the chunks with this ID and all larger ones.
+    fn split_off(&mut self, id: [u8; 16]) -> BTreeMap<u128, Chunk> {
+        let id = u128::from_be_bytes(id);
+        let mut later = self.chunks.split_off(&id);
+        if let Some(mut last) = self.chunks.last_entry() {
+            let at = last.get().partition_point(|(other, _)| *other < id);
+            later.extend(Some((id, last.get_mut().split_off(at))).filter(|(_, tail)| !tail.is_empty()));
+        }
+        later
+    }
+
     pub fn load(&mut self, id: [u8; 16], record: [u8; 16], _: Loading) {
-        self.known.insert(u128::from_be_bytes(id), Known::decode(record));
+        let id = u128::from_be_bytes(id);
+        let chunk = match self.chunks.range_mut(..=id).next_back() {
+            Some((_, chunk)) => chunk,
+            None => self.chunks.entry(0).or_default(),
+        };
+        match chunk.binary_search_by_key(&id, |(id, _)| *id) {
+            Ok(at) => chunk[at].1 = record,
+            Err(at) => {
+                if chunk.len() == chunk.capacity() {
+                    chunk.reserve_exact(CHUNK / 8);
+                }
+                chunk.insert(at, (id, record));
+                self.len += 1;
+            }
+        }
+        if chunk.len() == CHUNK {
+            let later = chunk.split_off(CHUNK * 3 / 4);
+            chunk.shrink_to_fit();
+            self.chunks.insert(later[0].0, later);
+        }
     }
 
     pub fn take_marks(&mut self, effects: &mut Effects) {
@@ -103,6 +149,35 @@ const _: () = {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_table_behaves_like_an_ordered_map() {
+        let (mut table, mut model) = (Submissions::default(), BTreeMap::new());
+        for step in 0..20_000 {
+            let random = crate::base::hash::mix(step);
+            let id = u128::from(step + random % 3_000).to_be_bytes();
+            assert_eq!(table.get(&id), model.get(&id).copied());
+            assert_eq!(table.last_below(id), model.range(..id).next_back().map(|(id, _)| *id));
+            assert_eq!(table.has_from(id), model.range(id..).next().is_some());
+            match random >> 54 {
+                0 => {
+                    table.forget_below(id);
+                    model = model.split_off(&id);
+                }
+                1 => {
+                    table.forget_from(id);
+                    model.split_off(&id);
+                }
+                _ => {
+                    let known = Known { task: step, jobs: 1, content: random };
+                    table.insert(id, known);
+                    model.insert(id, known);
+                }
+            }
+            assert_eq!((table.len(), table.first()), (model.len(), model.keys().next().copied()));
+        }
+        assert!(table.iter().eq(model));
+    }
 
     #[test]
     fn a_known_submission_comes_back() {

@@ -42,7 +42,7 @@ impl Machine {
         }
         let Some(workflow) = self.workflows.get(&seq) else { return };
         // The other steps are targets of their own.
-        let steps: Vec<u64> = workflow.steps().filter(|step| self.tasks[step].rest.is_empty()).collect();
+        let steps: Vec<u64> = workflow.steps().filter(|step| self.tasks.live(*step).rest.is_empty()).collect();
         for step in steps {
             match *action {
                 Action::Priority(priority) => self.tasks.edit(step).expect("it is live").priority = priority,
@@ -63,7 +63,7 @@ impl Machine {
         for target in targets {
             let Target::Whole(seq) = target else { continue };
             for step in self.workflows.get(seq).map(Workflow::steps).into_iter().flatten() {
-                let record = &self.tasks[&step];
+                let record = self.tasks.live(step);
                 let applies = match action {
                     Action::Retry(_) => false,
                     Action::Release => record.rest_state == JobState::Throttled && !record.is_paused(),

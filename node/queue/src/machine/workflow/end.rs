@@ -28,7 +28,7 @@ impl Machine {
 
     pub(super) fn end_workflow(&mut self, seq: u64, effects: &mut Effects) {
         self.workflows.edit(&seq).expect("the caller holds a live workflow").held = false;
-        let mut ended = self.record_of(&self.tasks[&seq]);
+        let mut ended = self.record_of(&self.tasks.live(seq));
         ended.task.ended_ms = self.now_ms;
         let workflow = self.workflows.remove(&seq).expect("just looked at");
         for step in workflow.steps() {
@@ -54,7 +54,7 @@ impl Machine {
     pub(crate) fn reopen_workflow(&mut self, ended: EndedTask, effects: &mut Effects) -> bool {
         let fits = ended.steps().is_some_and(|steps| {
             let Workflow { seq, end, .. } = *steps.workflow;
-            let before = self.tasks.range(..end).next_back().map_or(1, |(_, task)| task.first() + u64::from(task.jobs));
+            let before = self.tasks.before(end).next().map_or(1, |task| task.first() + u64::from(task.jobs));
             let is_whole = |step: &Task| step.ended() == step.jobs && step.rest.is_empty();
             steps.iter().all(is_whole) && before <= seq && end <= self.next_seq && self.workflow_of(seq).is_none()
         });

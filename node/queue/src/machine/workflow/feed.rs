@@ -28,7 +28,7 @@ impl Machine {
         if let Err(refusal) = steps.ok_or_else(outdated).and_then(|steps| fed.check(steps.work)) {
             return Reply::Refused(refusal);
         }
-        if fed.commit.as_ref().is_some_and(|commit| commit.jobs > self.spare(&self.tasks[&task])) {
+        if fed.commit.as_ref().is_some_and(|commit| commit.jobs > self.spare(&self.tasks.live(task))) {
             return Reply::Refused(Refusal::new(Code::Busy, "this shard has no room for more jobs"));
         }
         self.feed(task, fed, effects);
@@ -72,14 +72,14 @@ impl Machine {
 
     /// Opens the task's source again if it is in this state.
     pub(super) fn reopen_source(&mut self, task: u64, state: SourceState) {
-        if self.tasks[&task].source() == Some(state) {
+        if self.tasks.live(task).source() == Some(state) {
             let feed = self.edit_feed(task);
             (feed.source, feed.pause_s, feed.note) = (SourceState::Open, 0, Box::default());
         }
     }
 
     fn add_fed_jobs(&mut self, task: u64, commit: &Commit, effects: &mut Effects) {
-        let start = self.tasks[&task].jobs;
+        let start = self.tasks.live(task).jobs;
         if let Some(work) = self.tasks.edit_if(task, |work| work.stage() == Some(Stage::Reached)) {
             work.resume("");
         }
@@ -94,7 +94,7 @@ impl Machine {
         self.add_batches(task, commit.jobs, effects);
         self.prefer(task, start, &commit.near, effects);
         commit.sizes.iter().for_each(|sizes| self.add_inputs(task, sizes, effects));
-        let work = &self.tasks[&task];
+        let work = self.tasks.live(task);
         let scouts = work.plan.as_ref().map_or(0, |plan| plan.policy.scouts);
         if work.stage() == Some(Stage::Scouts) {
             for position in start..scouts {

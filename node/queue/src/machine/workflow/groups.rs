@@ -51,8 +51,8 @@ impl Machine {
     fn give_group(&mut self, step: u64, job: u64, group: &Group, effects: &mut Effects) {
         effects.rows.push(Row::Put(rows::merge_group(job), encode_value(group).into()));
         // The owner may have asked for more.
-        let disk_mib = rounded(group.disk_mib.into()).max(self.classes.get(self.tasks[&step].class).key.disk_mib);
-        let (is_new, class) = (self.materialise(step, job, effects), self.tasks[&step].class);
+        let disk_mib = rounded(group.disk_mib.into()).max(self.classes.get(self.tasks.live(step).class).key.disk_mib);
+        let (is_new, class) = (self.materialise(step, job, effects), self.tasks.live(step).class);
         self.reclass(job, |key| key.disk_mib = disk_mib, effects);
         // If it has kept its class, it is not queued yet, and the array's feed skips it now that it has a record.
         let ready = self.jobs.get(job).filter(|job| is_new && job.class == class && job.state == JobState::Activated);

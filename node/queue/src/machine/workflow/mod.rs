@@ -27,6 +27,7 @@ use crate::records::task::Task;
 use crate::records::workflow::{Outputs, Registration, Reopened, Steps, Stop, Workflow};
 use moso_proto::step::Role;
 use moso_proto::{Code, JobState};
+use std::borrow::Cow;
 use std::sync::Arc;
 
 impl Machine {
@@ -37,7 +38,7 @@ impl Machine {
 
     /// Like [`workflow_of`](Self::workflow_of), with its steps.
     pub fn steps(&self, seq: u64) -> Option<Steps<'_>> {
-        Steps::find(self.workflow_of(seq)?, |seq| self.task(seq))
+        Steps::find(self.workflow_of(seq)?, |seq| self.tasks.whole(seq))
     }
 
     /// The number by which users know the task of this record.
@@ -46,9 +47,9 @@ impl Machine {
     }
 
     /// The record of a live plain task, or those of a workflow's steps, by number.
-    pub fn records_of(&self, task: u64) -> impl Iterator<Item = &Task> {
+    pub fn records_of(&self, task: u64) -> impl Iterator<Item = Cow<'_, Task>> {
         let end = self.workflows.get(&task).map_or(task.saturating_add(1), |workflow| workflow.end);
-        self.tasks.range(task..end).map(|(_, record)| &**record).filter(move |record| self.number_of(record) == task)
+        self.tasks.range(task..end).filter(move |record| self.number_of(record) == task)
     }
 
     /// Numbers of an owner's live workflows below this one, the newest first. The empty owner stands for all.
@@ -225,7 +226,7 @@ impl Machine {
                 Stage::After;
             return self.open(seq, effects);
         }
-        if self.tasks[&seq].is_live() {
+        if self.tasks.live(seq).is_live() {
             self.end_rest(seq, JobState::Closed, 0, effects);
             for job in self.unleased(seq) {
                 self.end_job(job, JobState::Closed, Reason::StepFailed, Report::default(), effects);
@@ -236,7 +237,7 @@ impl Machine {
     /// Prepares a workflow for jobs that a user brings back or adds to this step: they wait for the earlier steps.
     pub(super) fn revive_step(&mut self, seq: u64) {
         let Some(steps) = self.steps(seq) else { return };
-        let step = &self.tasks[&seq];
+        let step = self.tasks.live(seq);
         let waits = match step.role {
             Some(Role::Work) => !steps.is_built(),
             Some(Role::Merge) => true,
@@ -279,7 +280,7 @@ impl Machine {
     pub(super) fn may_read_others(&self, step: u64) -> bool {
         let merge = self.workflow_of(step).and_then(|workflow| workflow.merge.as_ref());
         merge.is_some_and(|merge| merge.seq == step && merge.batches.size == 0)
-            || self.tasks[&step].plan.as_ref().is_some_and(|plan| plan.progress.has_groups)
+            || self.tasks.live(step).plan.as_ref().is_some_and(|plan| plan.progress.has_groups)
     }
 
     fn edit_registration(&mut self, seq: u64, edit: impl FnOnce(&mut Registration)) {
@@ -313,7 +314,7 @@ impl Machine {
             Update::Registered { task, jobs, closed, error, refused } if self.workflows.contains_key(&task) => {
                 let (workflow, mut finished) = (&self.workflows[&task], [0; 3]);
                 for (&role, finished) in Role::ALL.iter().zip(&mut finished) {
-                    *finished = workflow.step(role).map_or(0, |step| self.tasks[&step].finished());
+                    *finished = workflow.step(role).map_or(0, |step| self.tasks.live(step).finished());
                 }
                 self.edit_registration(task, |registration| {
                     let new = jobs.into_iter().zip(finished).map(|(jobs, finished)| jobs.min(finished));

@@ -32,7 +32,8 @@ impl Machine {
         ended: Option<&EndedTask>,
         jobs: &[(EndedJob, Bytes)],
     ) -> Option<AcceptedPart> {
-        let task = self.task(seq).or_else(|| ended?.parts().map(|(part, _)| part).find(|part| part.seq == seq))?;
+        let live = self.task(seq);
+        let task = live.as_deref().or_else(|| ended?.parts().map(|(part, _)| part).find(|part| part.seq == seq))?;
         let workflow = self.workflow_of(seq).or_else(|| Some(ended?.steps()?.workflow));
         jobs.iter().all(|(ended, _)| ended.job.state == JobState::Finished).then(|| AcceptedPart {
             goal: task.plan.as_ref().map_or(0, |plan| plan.policy.goal),
@@ -74,7 +75,7 @@ impl Machine {
     /// Updates the step of a job that has just come back from the state `was`.
     pub(crate) fn note_remake(&mut self, job: &mut Job, was: JobState) {
         let had_finished = was == JobState::Finished;
-        if !had_finished && !self.tasks[&job.task].is_stale(job.seq) {
+        if !had_finished && !self.tasks.live(job.task).is_stale(job.seq) {
             return;
         }
         job.session = NO_SESSION;
@@ -138,13 +139,13 @@ impl Machine {
     /// Marks the jobs of a step that read these outputs as stale. `is_owed`: the cluster runs them again.
     fn mark_readers(&mut self, (seq, role): (u64, Role), outputs: &Ranges, is_owed: bool, effects: &mut Effects) {
         let Some(batches) = self.live_steps(seq).workflow.batches(role) else { return };
-        let readers = batches.readers(outputs, self.tasks[&seq].jobs);
+        let readers = batches.readers(outputs, self.tasks.live(seq).jobs);
         if is_owed { self.outdate(seq, &readers, effects) } else { self.mark_stale(seq, &readers) }
     }
 
     /// Marks the jobs of a step at these positions, except those that have yet to start.
     pub(crate) fn mark_stale(&mut self, seq: u64, positions: &Ranges) {
-        let step = &self.tasks[&seq];
+        let step = self.tasks.live(seq);
         let mut stale = step.remake().map(|remake| remake.stale.clone()).unwrap_or_default();
         stale.cover(positions, RANGES_MAX);
         stale.remove(step.jobs..u32::MAX);

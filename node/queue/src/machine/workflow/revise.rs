@@ -25,7 +25,7 @@ impl Machine {
             return self.settle_owed(seq, settled);
         }
         let work = self.workflow_of(seq).map_or(seq, |workflow| workflow.seq);
-        if !self.tasks[&work].array || !self.is_new_request(work, revision.request) {
+        if !self.tasks.live(work).array || !self.is_new_request(work, revision.request) {
             return;
         }
         if revision.has_new_code {
@@ -93,18 +93,18 @@ impl Machine {
     /// Makes the jobs of a step at these positions stale if they have started, and has them run again if they can.
     pub(super) fn outdate(&mut self, seq: u64, positions: &Ranges, effects: &mut Effects) {
         let mut positions = positions.clone();
-        for dropped in self.tasks[&seq].dropped().into_iter().flat_map(|dropped| dropped.iter()) {
+        for dropped in self.tasks.live(seq).dropped().into_iter().flat_map(|dropped| dropped.iter()) {
             positions.remove(dropped);
         }
         if positions.is_empty() {
             return;
         }
         self.mark_stale(seq, &positions);
-        let step = &self.tasks[&seq];
+        let step = self.tasks.live(seq);
         let may_run = step.role == Some(Role::Build) || self.live_steps(seq).can_remake();
         let owed = step.remake().filter(|_| may_run).map(|remake| remake.stale.clone()).unwrap_or_default();
         self.revised_mut(seq).owed = owed;
-        for job in self.jobs_of(seq).filter(|job| self.tasks[&seq].owes(job.seq)) {
+        for job in self.jobs_of(seq).filter(|job| self.tasks.live(seq).owes(job.seq)) {
             self.signal(job.seq, false, effects);
         }
     }
@@ -136,7 +136,7 @@ impl Machine {
     /// Whether the result of a job's last attempt must be discarded.
     #[inline]
     pub(crate) fn is_outdated(&self, task: u64, job: u64) -> bool {
-        !self.workflows.is_empty() && self.tasks[&task].owes(job)
+        !self.workflows.is_empty() && self.tasks.live(task).owes(job)
     }
 
     /// Ends the attempt of a stale job without counting it.
@@ -152,7 +152,7 @@ impl Machine {
 
     /// Keeps the jobs of a step that has begun from starting. Any other step is blocked when it gets jobs.
     fn await_build(&mut self, seq: u64, effects: &mut Effects) {
-        let step = &self.tasks[&seq];
+        let step = self.tasks.live(seq);
         if !step.is_live() || step.stage() == Some(Stage::Blocked) {
             return;
         }
@@ -177,7 +177,7 @@ impl Machine {
             if !is_built {
                 self.unblock(step, false, effects);
                 // A job that is still running must not be retried with the previous build.
-                if self.tasks[&step].is_live() {
+                if self.tasks.live(step).is_live() {
                     continue;
                 }
             }

@@ -33,7 +33,7 @@ impl Machine {
             return reply;
         }
         let reply = self.same_key(&submit).and_then(|same| match same {
-            Some(task) => Ok(Reply::Submitted { task, jobs: self.tasks[&task].jobs, repeated: true }),
+            Some(task) => Ok(Reply::Submitted { task, jobs: self.tasks.live(task).jobs, repeated: true }),
             None => self.check_workflow(&submit).map(|()| self.accept_workflow(submit, effects)),
         });
         reply.unwrap_or_else(Reply::Refused)
@@ -98,7 +98,7 @@ impl Machine {
         let (submission, content) = (submit.work.submission, submit.work.content);
         let (workflow, notify) = self.add_steps(submit, effects);
         let Workflow { seq, owner, key, files, parent, .. } = &workflow;
-        let (task, jobs) = (*seq, self.tasks[seq].jobs);
+        let (task, jobs) = (*seq, self.tasks.live(*seq).jobs);
         if !key.is_empty() {
             effects.rows.push(Row::index(rows::by_key(owner, key, task), true));
         }

@@ -21,11 +21,17 @@ const ENTRY_HEAD: usize = 9;
 
 impl Default for EntryBuilder {
     fn default() -> Self {
-        EntryBuilder { bytes: vec![0; ENTRY_HEAD], commands: 0 }
+        EntryBuilder::with_capacity(ENTRY_HEAD)
     }
 }
 
 impl EntryBuilder {
+    pub fn with_capacity(capacity: usize) -> Self {
+        let mut bytes = Vec::with_capacity(capacity);
+        bytes.resize(ENTRY_HEAD, 0);
+        EntryBuilder { bytes, commands: 0 }
+    }
+
     pub fn push(&mut self, command: &[u8]) {
         debug_assert!(self.commands < ENTRY_COMMANDS_MAX);
         if self.bytes.capacity() - self.bytes.len() < command.len() + 4 {
@@ -62,8 +68,11 @@ impl EntryBuilder {
     pub fn finish(&mut self, time_ms: u64) -> Bytes {
         self.bytes[0] = FORMAT;
         self.bytes[1..ENTRY_HEAD].copy_from_slice(&time_ms.to_le_bytes());
-        let bytes = std::mem::replace(&mut self.bytes, vec![0; ENTRY_HEAD]);
-        self.commands = 0;
+        let mut bytes = std::mem::take(self).bytes;
+        // Caches count only the length.
+        if bytes.capacity() > 2 * bytes.len() {
+            bytes.shrink_to_fit();
+        }
         bytes.into()
     }
 }

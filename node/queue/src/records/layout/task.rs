@@ -103,7 +103,7 @@ pub fn decode(seq: u64, get: &mut Get) -> Result<Task, Error> {
     let (([run_dependents, allows_overlap], max_running), array) = (flags::get(get)?, get.bool()?);
     let rest_state = JobState::from_number(get.u8()?).ok_or_else(|| get.damaged())?;
     let submission = get.id128()?;
-    let (name, body_type) = (get.str()?, get.str()?);
+    let (name, body_type) = (get.shared_str()?, get.shared_str()?);
     let mut counts = [0; STATES];
     for count in &mut counts[JobState::Finished as usize..] {
         *count = get.u32()?;

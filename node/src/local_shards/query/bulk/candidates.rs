@@ -49,7 +49,7 @@ fn live(machine: &Machine, call: &RetryCall, from: u64) -> Candidates {
     let mut all = machine.tasks_from(from);
     let wanted =
         all.by_ref().take(STEP_JOBS).filter(|step| call.may_select(step, &machine.classes().get(step.class).key));
-    let tasks = wanted.map(|step| Candidate { task: machine.number_of(step), day: None }).take(STEP_RECORDS).collect();
+    let tasks = wanted.map(|step| Candidate { task: machine.number_of(&step), day: None }).take(STEP_RECORDS).collect();
     let ended =
         if call.states.contains(&JobState::Finished) { Search::Archive(None) } else { Search::Singles(LAST_KEY) };
     Candidates { tasks, next: Some(all.next().map_or(ended, |task| Search::Live(task.seq))) }

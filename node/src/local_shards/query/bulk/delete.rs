@@ -35,7 +35,7 @@ impl ShardCall for DeleteTasks {
                 batch.history_before_ms = node_state.history_before_ms(s.machine).min(s.machine.now_ms() + 1);
             }
             let tasks = self.tasks.iter().filter_map(|candidate| s.machine.task(candidate.task));
-            (tasks.map(|task| (task.seq, s.machine.record_of(task))).collect(), batch, self)
+            (tasks.map(|task| (task.seq, s.machine.record_of(&task))).collect(), batch, self)
         });
         let (live_tasks, mut batch, call) = gather.await?;
         let (reply, mut batch) = on_disk(move || Ok((call.plan(&live, live_tasks, &mut batch)?, batch))).await?;

@@ -105,7 +105,7 @@ fn live_newest_tasks(
     part: usize,
     meta: &MetaView,
 ) -> (usize, Vec<v1::TaskView>, bool) {
-    let mut all = machine.newest_tasks();
+    let mut all = machine.tasks_before(u64::MAX);
     let tasks = all.by_ref().take(STEP_JOBS);
     let mut tasks: Vec<_> = tasks.filter(|task| filter.live_task(machine, task)).take(limit.min(STEP_VIEWS)).collect();
     tasks.sort_by_key(|task| Reverse(task.created_ms));
@@ -120,17 +120,17 @@ fn live_newest_jobs(
     part: usize,
     meta: &MetaView,
 ) -> (usize, Vec<v1::JobView>, bool) {
-    let tasks = if filter.by_id { filter.records(machine, 0) } else { Box::new(machine.newest_tasks()) };
+    let tasks = if filter.by_id { filter.records(machine, 0) } else { Box::new(machine.tasks_before(u64::MAX)) };
     let mut all = tasks.flat_map(|task| live_jobs(machine, filter, task, 0));
-    let jobs = all.by_ref().take(STEP_JOBS).filter(|&(_, task, job)| match job {
+    let jobs = all.by_ref().take(STEP_JOBS).filter(|(_, task, job)| match job {
         Some(job) => filter.job(machine, job),
         None => filter.rest(machine, task),
     });
     let mut jobs: Vec<_> = jobs.take(limit.min(STEP_VIEWS)).collect();
     jobs.sort_by_key(|(_, task, _)| Reverse(task.created_ms));
-    let views = jobs.iter().take(part).map(|&(seq, task, job)| match job {
+    let views = jobs.iter().take(part).map(|(seq, task, job)| match job {
         Some(job) => views::live_job(machine, job, meta),
-        None => views::live_unmade_job(machine, task, seq, meta),
+        None => views::live_unmade_job(machine, task, *seq, meta),
     });
     (jobs.len(), views.collect(), jobs.len() < limit && all.next().is_some())
 }

@@ -10,6 +10,7 @@ use moso_queue::meta::MetaView;
 use moso_queue::records::job::Job;
 use moso_queue::records::task::Task;
 use moso_queue::{Fault, Machine};
+use std::borrow::Cow;
 
 pub(super) fn live_tasks(
     machine: &Machine,
@@ -27,8 +28,8 @@ pub(super) fn live_tasks(
             page.next = Some(From::Live(task.seq));
             break;
         }
-        if filter.live_task(machine, task) {
-            page.items.push(views::live_task(machine, task, meta));
+        if filter.live_task(machine, &task) {
+            page.items.push(views::live_task(machine, &task, meta));
         }
     }
     page
@@ -55,8 +56,8 @@ pub(super) fn live_page(
             Some(job) if filter.job(machine, job) => {
                 page.items.push(views::live_job(machine, job, meta));
             }
-            None if filter.rest(machine, task) => {
-                page.items.push(views::live_unmade_job(machine, task, seq, meta));
+            None if filter.rest(machine, &task) => {
+                page.items.push(views::live_unmade_job(machine, &task, seq, meta));
             }
             _ => {}
         }
@@ -69,22 +70,23 @@ pub(super) fn live_page(
 pub(super) fn live_jobs<'a>(
     machine: &'a Machine,
     filter: &Filter,
-    task: &'a Task,
+    task: Cow<'a, Task>,
     start: u64,
-) -> impl Iterator<Item = (u64, &'a Task, Option<&'a Job>)> + use<'a> {
+) -> impl Iterator<Item = (u64, Cow<'a, Task>, Option<&'a Job>)> + use<'a> {
     let (first, start) = (task.first(), start.max(task.first()));
     let end = first + u64::from(task.jobs);
     let mut made = machine.jobs().from(start).take_while(move |job| job.seq < end).peekable();
-    let ranges = task.rest.iter().map(move |&(a, b)| (first + u64::from(a)).max(start)..first + u64::from(b));
+    let ranges =
+        task.rest.clone().into_iter().map(move |(a, b)| (first + u64::from(a)).max(start)..first + u64::from(b));
     let mut unmade = ranges
         .flatten()
-        .take(if !task.rest.is_empty() && filter.rest(machine, task) { usize::MAX } else { 1 })
+        .take(if !task.rest.is_empty() && filter.rest(machine, &task) { usize::MAX } else { 1 })
         .peekable();
     std::iter::from_fn(move || {
         let next = unmade.peek().copied();
         match made.next_if(|job| next.is_none_or(|seq| job.seq < seq)) {
-            Some(job) => Some((job.seq, task, Some(job))),
-            None => unmade.next().map(|seq| (seq, task, None)),
+            Some(job) => Some((job.seq, task.clone(), Some(job))),
+            None => unmade.next().map(|seq| (seq, task.clone(), None)),
         }
     })
 }

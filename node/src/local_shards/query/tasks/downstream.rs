@@ -30,7 +30,7 @@ impl ShardCall for FindDownstream {
         candidates.extend(waits.iter().filter(|wait| self.upstream.contains(&wait.after)).map(|wait| wait.task));
         peek(asked.local, shard, move |s| {
             let live = candidates.into_iter().filter_map(|seq| s.machine.task(seq));
-            let ids: BTreeSet<u64> = live.map(|step| ShardId(shard).id(s.machine.number_of(step))).collect();
+            let ids: BTreeSet<u64> = live.map(|step| ShardId(shard).id(s.machine.number_of(&step))).collect();
             ids.into_iter().take(Self::TASKS_MAX + 1).collect()
         })
         .await

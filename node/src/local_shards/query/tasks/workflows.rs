@@ -130,7 +130,7 @@ impl ShardQuery<'_> {
     async fn views(&self, tasks: Vec<u64>) -> Result<Vec<v1::TaskView>, Fault> {
         let (shard, meta, of_live) = (ShardId(self.shard), self.meta.clone(), self.meta.clone());
         let live =
-            move |machine: &Machine, seq: u64| machine.task(seq).map(|task| views::live_task(machine, task, &of_live));
+            move |machine: &Machine, seq: u64| machine.task(seq).map(|task| views::live_task(machine, &task, &of_live));
         let found = live_or_ended_tasks(self.local, self.shard, tasks, live, move |peeked, seq| {
             Ok(peeked.ended_workflow(seq)?.map(|ended| views::ended_task(shard, &ended, &meta)))
         });
