@@ -282,7 +282,7 @@ impl<T> Core<Jobs, T> {
     /// Estimated memory used by jobs and their leases.
     pub fn memory_bytes(&self) -> usize {
         let Jobs { jobs, leading, .. } = &self.machine;
-        jobs.memory_bytes() + leading.as_ref().map_or(0, Leading::memory_bytes)
+        jobs.memory_bytes() + leading.as_ref().map_or(0, |leading| leading.memory_bytes(jobs))
     }
 
     /// A job's body, if it may not be in the store yet.

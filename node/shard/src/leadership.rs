@@ -12,6 +12,10 @@ const LOOK_MS: u64 = 500;
 /// look tries again, because under load it soon catches up for a moment.
 const BALANCE_MS: u64 = 5_000;
 
+/// How often a follower gives up a leader that seems to have ended. A late message can undo that, but a leader that keeps
+/// sending is alive.
+const DOUBTS_MAX: u8 = 3;
+
 /// What a node knows of the node of a voter, which may be itself.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Standing {
@@ -41,6 +45,8 @@ pub enum Duty {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     Campaigned,
+    /// It has campaigned before the leader's lease has run out. The owner must call [`crate::Core::note_overlap`].
+    Challenged,
     /// A transfer to this replica has begun.
     Transferred(u64),
     /// The same, because the leader's disk is slow.
@@ -56,8 +62,8 @@ pub struct Leadership {
     balance_at_ms: u64,
     /// The replica's term at the last tick.
     term: u64,
-    /// The leader because of whose end this replica has campaigned. If it turns out to lead still, it is left alone.
-    doubted: Option<u64>,
+    /// The leader that seems to have ended, and how often this replica has acted on that.
+    doubted: Option<(u64, u8)>,
 }
 
 impl Leadership {
@@ -77,7 +83,7 @@ impl Leadership {
             return Some(Action::SteppedDown);
         }
         if self.replace_ended_leader(replica, duty, &standing) {
-            return Some(Action::Campaigned);
+            return Some(Action::Challenged);
         }
         let is_new_term = std::mem::replace(&mut self.term, replica.term()) != self.term;
         if replica.awaits_election() || is_new_term && replica.leader().is_none() {
@@ -118,17 +124,21 @@ impl Leadership {
     /// Campaigns without waiting for the election timeout. Every follower does, because a pre-candidate also grants
     /// pre-votes, and only those with the longest log can win. A follower that still hears the leader refuses.
     fn replace_ended_leader(&mut self, replica: &mut Replica, duty: Duty, standing: impl Fn(u64) -> Standing) -> bool {
-        self.doubted = self.doubted.filter(|peer| standing(*peer).has_ended);
-        let leader = replica.leader().filter(|leader| *leader != replica.peer() && Some(*leader) != self.doubted);
-        let Some(leader) = leader.filter(|leader| standing(*leader).has_ended) else { return false };
-        let voters = Voters::new(replica, matches!(duty, Duty::Yield | Duty::Resign), standing);
-        if !voters.fit.contains(&replica.peer()) {
-            replica.forget_leader();
-            self.doubted = Some(leader);
+        self.doubted = self.doubted.filter(|(peer, _)| standing(*peer).has_ended);
+        let Some(leader) = replica.leader().filter(|leader| *leader != replica.peer()) else { return false };
+        let doubts = self.doubted.filter(|(peer, _)| *peer == leader).map_or(0, |(_, doubts)| doubts);
+        if doubts == DOUBTS_MAX || !standing(leader).has_ended {
             return false;
         }
-        self.doubted = replica.campaign().is_ok().then_some(leader);
-        self.doubted.is_some()
+        let is_fit =
+            Voters::new(replica, matches!(duty, Duty::Yield | Duty::Resign), standing).fit.contains(&replica.peer());
+        if !is_fit {
+            replica.forget_leader();
+        } else if replica.campaign().is_err() {
+            return false;
+        }
+        self.doubted = Some((leader, doubts + 1));
+        is_fit
     }
 
     fn balance(&mut self, replica: &mut Replica, duty: Duty, voters: &Voters, now_ms: u64) -> Option<Action> {

@@ -21,6 +21,8 @@ pub(crate) async fn connect_any(addresses: impl Iterator<Item = SocketAddr>) -> 
     for address in addresses {
         match timeout(PEER_CONNECT_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => return Ok(stream),
+            // A timeout or a refusal says more about the host than an address that this machine cannot use.
+            Ok(Err(_)) if matches!(failure.kind(), io::ErrorKind::TimedOut | io::ErrorKind::ConnectionRefused) => {}
             Ok(Err(error)) => failure = error,
             Err(late) => failure = late.into(),
         }

@@ -285,6 +285,10 @@ impl Machine {
         self.tasks.whole_in(seq..u64::MAX)
     }
 
+    pub fn task_count(&self) -> usize {
+        self.tasks.len()
+    }
+
     /// Live tasks and steps with lower numbers, the newest first.
     pub fn tasks_before(&self, seq: u64) -> impl Iterator<Item = Cow<'_, Task>> {
         self.tasks.before(seq)

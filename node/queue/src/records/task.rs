@@ -330,12 +330,13 @@ impl Task {
         self.expires_at_ms > 0 && self.expires_at_ms <= now_ms
     }
 
-    /// Estimated memory of its dependencies, plan and origin, bytes.
+    /// Estimated memory outside the record, bytes. The names of a single job are left out, because they are shared.
     pub fn memory_bytes(&self) -> usize {
         let (deps, plan) =
             (self.deps.as_ref().map_or(0, |d| d.memory_bytes()), self.plan.as_ref().map_or(0, |p| p.memory_bytes()));
         let origin = self.origin.as_deref().map_or(0, Origin::memory_bytes);
-        deps + plan + origin
+        let names = if self.jobs == 1 && !self.array { 0 } else { self.name.len() + self.body_type.len() };
+        names + deps + plan + origin
     }
 }
 

@@ -182,8 +182,11 @@ impl Leading {
         judged.chain(met.map(|(task, ended)| (task, Step::Seen(ended)))).collect()
     }
 
-    pub fn memory_bytes(&self) -> usize {
-        self.ready.index().entries() as usize * 72
+    pub fn memory_bytes(&self, machine: &Machine) -> usize {
+        // Each task has a place in the index, which costs much more than its further jobs.
+        let entries = self.ready.index().entries() as usize;
+        entries * 16
+            + entries.min(machine.task_count()) * 72
             + self.leases.memory_bytes()
             + self.settlements.memory_bytes()
             + self.timers.len() * 48

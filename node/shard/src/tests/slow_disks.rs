@@ -105,15 +105,16 @@ fn a_leader_whose_process_has_ended_is_replaced_before_the_election_timeout() {
 }
 
 #[test]
-fn a_leader_that_only_seems_to_have_ended_is_doubted_once() {
+fn a_leader_that_only_seems_to_have_ended_is_soon_left_alone() {
     let mut slow = Slow::new(&[0, 0, 0]);
     slow.run(30, true);
     slow.actions.clear();
     (slow.ended, slow.leaderships) = (vec![1], slow.leaderships.split_off(&3));
-    slow.run(10, false);
-    slow.cluster.replica(1).propose("x".into()).unwrap();
-    slow.run(5, false);
-    assert_eq!((slow.serving(), &slow.actions[..]), (Some((1, 1)), &[(3, Action::Campaigned)][..]));
+    for _ in 0..10 {
+        slow.cluster.replica(1).propose("x".into()).unwrap();
+        slow.run(2, false);
+    }
+    assert_eq!((slow.serving(), &slow.actions[..]), (Some((1, 1)), &[(3, Action::Challenged); 3][..]));
 }
 
 #[test]

@@ -40,6 +40,8 @@ pub(crate) struct Tasks {
 struct Singles {
     records: Paged<Single>,
     specs: BTreeSet<Arc<Spec>>,
+    /// The size of the names in `specs`, and of what records have besides.
+    bytes: usize,
 }
 
 impl Singles {
@@ -47,18 +49,22 @@ impl Singles {
         let seq = task.seq;
         let single = Single::new(task, |spec| {
             self.specs.get(&spec).cloned().unwrap_or_else(|| {
+                self.bytes += spec.name_bytes();
                 let spec = Arc::new(spec);
                 self.specs.insert(spec.clone());
                 spec
             })
         });
+        self.bytes += single.extra_bytes();
         self.records.insert(seq, single);
     }
 
     fn remove(&mut self, seq: u64) -> Option<Task> {
         let single = self.records.remove(seq)?;
+        self.bytes -= single.extra_bytes();
         // The other reference is that of the set.
         if Arc::strong_count(&single.spec) == 2 {
+            self.bytes -= single.spec.name_bytes();
             self.specs.remove(&single.spec);
         }
         Some(single.task(seq))
@@ -87,9 +93,9 @@ impl Tasks {
 
     /// Estimated memory without [`Task::memory_bytes`].
     pub fn memory_bytes(&self) -> usize {
-        // The entry in a tree, and two short names.
-        const OVERHEAD: usize = 128;
-        let specs = self.singles.specs.len() * (size_of::<Spec>() + OVERHEAD);
+        // The entry in a tree, and the allocations of two names.
+        const OVERHEAD: usize = 96;
+        let specs = self.singles.specs.len() * (size_of::<Spec>() + OVERHEAD) + self.singles.bytes;
         self.whole.len() * (size_of::<Task>() + OVERHEAD) + self.singles.records.memory_bytes() + specs
     }
 

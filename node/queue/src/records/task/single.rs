@@ -50,7 +50,18 @@ impl Task {
     }
 }
 
+impl Spec {
+    pub fn name_bytes(&self) -> usize {
+        self.name.len() + self.body_type.len()
+    }
+}
+
 impl Single {
+    /// Memory outside its record, apart from the specification and what [`Task::memory_bytes`] counts.
+    pub fn extra_bytes(&self) -> usize {
+        self.extras.as_ref().map_or(0, |_| size_of::<Extras>())
+    }
+
     /// The task must [fit](Task::fits_single). `share` returns an equal specification if there is one.
     pub fn new(task: Task, share: impl FnOnce(Spec) -> Arc<Spec>) -> Single {
         debug_assert!(task.fits_single());
