@@ -96,6 +96,20 @@ impl StateBatch<'_> {
         self.writes.delete_cf(self.hot, keys::class_key(id));
     }
 
+    pub fn put_dedup(&mut self, submission: &[u8; 16], record: &[u8; 16]) {
+        self.submissions.put(submission, record);
+    }
+
+    /// Deletes all submissions with smaller ids, including those that this batch has so far.
+    pub fn delete_dedup_below(&mut self, submission: &[u8; 16]) {
+        self.submissions.delete_below(submission);
+    }
+
+    /// The same for this id and all larger ones.
+    pub fn delete_dedup_from(&mut self, submission: &[u8; 16]) {
+        self.submissions.delete_from(submission);
+    }
+
     pub fn put_body(&mut self, seq: u64, bytes: &[u8]) {
         self.end_run();
         self.edits.record(seq, Edit::Inline);

@@ -8,7 +8,7 @@
 //! The IDs in a row are from the same period of about a second. To delete from or up to an ID, only the rows of its period
 //! must therefore be read and written again.
 
-use super::{HOT, StateBatch, StateStore};
+use super::{HOT, StateStore};
 use crate::keys::{self, dedup_key};
 use moso_base::error::{Error, Result};
 use rocksdb::{ReadOptions, WriteBatch};
@@ -34,6 +34,20 @@ impl SubmissionEdits {
         self.added.len() + usize::from(self.below > Id::default()) + usize::from(self.from.is_some())
     }
 
+    pub fn put(&mut self, id: &Id, record: &[u8; 16]) {
+        self.added.push((*id, *record));
+    }
+
+    pub fn delete_below(&mut self, id: &Id) {
+        self.added.retain(|(other, _)| other >= id);
+        self.below = self.below.max(*id);
+    }
+
+    pub fn delete_from(&mut self, id: &Id) {
+        self.added.retain(|(other, _)| other < id);
+        self.from = Some(self.from.map_or(*id, |from| from.min(*id)));
+    }
+
     fn keeps(&self, id: &Id) -> bool {
         *id >= self.below && self.from.is_none_or(|from| *id < from)
     }
@@ -42,24 +56,6 @@ impl SubmissionEdits {
 /// The first ID of the same period.
 fn period_of(id: Id) -> Id {
     (u128::from_be_bytes(id) & PERIOD_MASK).to_be_bytes()
-}
-
-impl StateBatch<'_> {
-    pub fn put_dedup(&mut self, id: &Id, record: &[u8; 16]) {
-        self.submissions.added.push((*id, *record));
-    }
-
-    /// Deletes all submissions with smaller IDs, including those that this batch has so far.
-    pub fn delete_dedup_below(&mut self, id: &Id) {
-        self.submissions.added.retain(|(other, _)| other >= id);
-        self.submissions.below = self.submissions.below.max(*id);
-    }
-
-    /// The same for this ID and all larger ones.
-    pub fn delete_dedup_from(&mut self, id: &Id) {
-        self.submissions.added.retain(|(other, _)| other < id);
-        self.submissions.from = Some(self.submissions.from.map_or(*id, |from| from.min(*id)));
-    }
 }
 
 impl StateStore {
