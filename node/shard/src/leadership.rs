@@ -45,7 +45,8 @@ pub enum Duty {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     Campaigned,
-    /// It has campaigned before the leader's lease has run out. The owner must call [`crate::Core::note_overlap`].
+    /// It has campaigned before the leader's lease has run out. The owner must call
+    /// [`note_overlap`](crate::core::Core::note_overlap).
     Challenged,
     /// A transfer to this replica has begun.
     Transferred(u64),
