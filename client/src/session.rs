@@ -1,17 +1,21 @@
 //! The low-level interface for workers: a session and its frames, without a task for each job.
 
+mod calls;
+mod frames;
+
+pub(crate) use frames::{in_one_frame, leading};
+
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::limits::{
-    FRAME_RESULTS_BYTES, FRAME_RESULTS_MAX, FRAMES_ASIDE_MAX, LEASE_WAIT_MAX, UNACKED_BYTES_MAX, UNACKED_MAX,
-};
-use crate::net::retry::{Backoff, by_code};
+use crate::limits::{UNACKED_BYTES_MAX, UNACKED_MAX};
+use crate::net::retry::by_code;
 use crate::net::tls::Token;
 use crate::net::wire::{CLOSE_TIMEOUT, NodeRef, Wire};
+use frames::Frames;
 use moso_proto::output::{LOST_OUTPUTS_MAX, READS_MAX};
 use moso_proto::v1::{
-    Fault, Heartbeat, Hello, JobResult, Lease, LeaseReply, LeaseRequest, LostOutput, Measures, NodeFrame, OutputAnswer,
-    ResultAck, WorkerFrame, WorkerStatus,
+    Fault, Heartbeat, Hello, JobResult, LeaseReply, LeaseRequest, LostOutput, Measures, NodeFrame, OutputAnswer,
+    WorkerFrame, WorkerStatus,
 };
 use moso_proto::{Code, MESSAGE_BYTES_MAX};
 use prost::Message as _;
@@ -26,8 +30,6 @@ const SETTLE_ROUNDS: u32 = 2;
 const RETURN_TIME: Duration = Duration::from_secs(20);
 /// How many lease requests are remembered with their times. A reply may cross the requests that replace its own.
 const REQUEST_TIMES_MAX: usize = 8;
-
-type Frames = Vec<Box<WorkerFrame>>;
 
 /// Options of a session.
 #[derive(Clone, Debug, Default)]
@@ -257,72 +259,6 @@ impl Session {
         self.attach(wire).await
     }
 
-    /// Asks for up to `max_jobs` jobs from the queues, in order of preference, and waits for the answer. It is empty if
-    /// there were none within `wait` (at most [`LEASE_WAIT_MAX`]). Other frames are kept for [`next`](Self::next).
-    ///
-    /// To get commands, Python calls or PanDA's jobs, name their body types in [`lease_with`](Self::lease_with).
-    ///
-    /// # Errors
-    /// The same as [`next`](Self::next), and if the node refuses the request.
-    pub async fn lease(&mut self, queues: &[&str], max_jobs: u32, wait: Duration) -> Result<Vec<Lease>> {
-        let request = LeaseRequest {
-            queues: queues.iter().map(|queue| (*queue).to_owned()).collect(),
-            max_jobs,
-            wait_ms: wait.min(LEASE_WAIT_MAX).as_millis() as u32,
-            ..LeaseRequest::default()
-        };
-        self.lease_with(request).await
-    }
-
-    /// Like [`lease`](Self::lease), for a request that also says which jobs the worker can run.
-    ///
-    /// # Errors
-    /// The same as [`lease`](Self::lease).
-    pub async fn lease_with(&mut self, request: LeaseRequest) -> Result<Vec<Lease>> {
-        self.turn(Turn { lease: Some(request), ..Turn::default() }).await?;
-        loop {
-            let mut frame = self.read().await?;
-            let reply = frame.lease.take_if(|r| r.request_id == self.request_id);
-            self.put_aside(frame)?;
-            match reply {
-                Some(LeaseReply { fault: Some(fault), .. }) => return Err(self.fault(fault)),
-                Some(reply) => return Ok(reply.leases),
-                None => {}
-            }
-        }
-    }
-
-    /// Reports jobs that have ended, and waits until each result is accepted or refused. Results that the node cannot
-    /// decide on yet are sent again. Other frames are kept for [`next`](Self::next).
-    ///
-    /// # Errors
-    /// The same as [`next`](Self::next). The results are kept: [`reconnect`](Self::reconnect) sends them again, and
-    /// [`next`](Self::next) then returns their acknowledgements.
-    pub async fn report(&mut self, results: Vec<JobResult>) -> Result<ResultAck> {
-        let mut open: HashSet<u64> = results.iter().map(|r| r.job_id).collect();
-        let mut settled = ResultAck::default();
-        let mut backoff = Backoff::new();
-        self.turn(Turn { results, ..Turn::default() }).await?;
-        while !open.is_empty() {
-            let mut frame = self.read().await?;
-            if let Some(ack) = frame.results.take() {
-                let (accepted, others) = ack.accepted.into_iter().partition(|id| open.remove(id));
-                let (refused, other_refusals) = ack.refused.into_iter().partition(|r| open.remove(&r.job_id));
-                settled.accepted.extend::<Vec<u64>>(accepted);
-                settled.refused.extend::<Vec<_>>(refused);
-                let (again, others_again): (Vec<u64>, _) = ack.retry.into_iter().partition(|id| open.contains(id));
-                frame.results = Some(ResultAck { accepted: others, refused: other_refusals, retry: others_again })
-                    .filter(|ack| *ack != ResultAck::default());
-                if !again.is_empty() {
-                    tokio::time::sleep(backoff.wait()).await;
-                    self.turn(Turn::default()).await?;
-                }
-            }
-            self.put_aside(frame)?;
-        }
-        Ok(settled)
-    }
-
     /// Ends the session, which must hold no jobs, and waits until the node has processed that.
     ///
     /// # Errors
@@ -524,40 +460,6 @@ impl Session {
         request
     }
 
-    /// One frame, or several if the results do not fit into one. Heartbeat and request are in the last.
-    fn frames(&mut self, results: Vec<JobResult>, heartbeat: Option<Heartbeat>, lease: Option<LeaseRequest>) -> Frames {
-        let (mut rest, mut frames) = (results.into_iter(), Frames::new());
-        let results: Vec<JobResult> = loop {
-            let count = in_one_frame(rest.as_slice());
-            if count == rest.len() {
-                break rest.collect();
-            }
-            frames
-                .push(Box::new(WorkerFrame { results: rest.by_ref().take(count).collect(), ..WorkerFrame::default() }));
-        };
-        let status = self.status.take();
-        if !results.is_empty() || heartbeat.is_some() || lease.is_some() || status.is_some() {
-            let measures = heartbeat.as_ref().map(|_| std::mem::take(&mut self.measures));
-            let measures = measures.filter(|measures| *measures != Measures::default());
-            frames.push(Box::new(WorkerFrame {
-                results,
-                heartbeat,
-                lease,
-                measures,
-                status,
-                ..WorkerFrame::default()
-            }));
-        }
-        frames
-    }
-
-    pub(crate) async fn send(&mut self, frames: Frames) -> Result<()> {
-        for frame in frames {
-            self.wire.send(frame).await?;
-        }
-        Ok(())
-    }
-
     /// Reads a frame and processes its acknowledgements.
     async fn read(&mut self) -> Result<NodeFrame> {
         let mut frame = self.wire.next().await?;
@@ -603,35 +505,4 @@ impl Session {
             self.unacked_bytes -= result.encoded_len();
         }
     }
-
-    fn put_aside(&mut self, mut frame: NodeFrame) -> Result<()> {
-        // Advice keeps coming, and would pile up in a program that only leases and reports.
-        frame.advised_node.clear();
-        if frame == NodeFrame::default() {
-            return Ok(());
-        }
-        if self.aside.len() >= FRAMES_ASIDE_MAX {
-            return Err(Error::Defect {
-                node: self.node().to_owned(),
-                message: format!("the node sent more than {FRAMES_ASIDE_MAX} unexpected messages"),
-            });
-        }
-        self.aside.push_back(frame);
-        Ok(())
-    }
-}
-
-/// How many of the first results it takes to reach either limit. The last of them may go beyond `bytes_max`.
-pub(crate) fn leading(results: &[JobResult], count_max: usize, bytes_max: usize) -> usize {
-    let (mut count, mut bytes) = (0, 0);
-    while count < results.len().min(count_max) && bytes < bytes_max {
-        bytes += results[count].encoded_len();
-        count += 1;
-    }
-    count
-}
-
-/// How many of the first results share a frame.
-pub(crate) fn in_one_frame(results: &[JobResult]) -> usize {
-    leading(results, FRAME_RESULTS_MAX, FRAME_RESULTS_BYTES)
 }
