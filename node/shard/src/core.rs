@@ -190,17 +190,6 @@ impl<M: Machine, T> Core<M, T> {
         self.serves
     }
 
-    /// Notes that this replica has [challenged](crate::leadership::Action::Challenged) a leader.
-    pub fn note_overlap(&mut self, now_ms: u64) {
-        self.quorum.note_overlap(now_ms);
-    }
-
-    /// Whether an earlier leader may still answer from its memory. Until then, this one must not run ended jobs again, whose
-    /// ends that one would report, nor take quota, which that one would not count.
-    pub fn may_overlap(&self, now_ms: u64) -> bool {
-        self.quorum.may_overlap(now_ms)
-    }
-
     pub(crate) fn has_batches(&self) -> bool {
         !self.batches.is_empty()
     }
@@ -273,6 +262,9 @@ impl<M: Machine, T> Core<M, T> {
     /// # Errors
     /// Returns the waiter, and why the command was refused.
     pub fn command(&mut self, command: &[u8], waiter: T) -> Result<(), (Rejected, T)> {
+        if self.replica.may_overlap() && M::revokes_answers(command) {
+            return Err((Rejected::NotLeader, waiter));
+        }
         let priority = M::priority(command);
         match self.room(priority) {
             Ok(()) => {

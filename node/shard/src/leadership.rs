@@ -45,9 +45,6 @@ pub enum Duty {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     Campaigned,
-    /// It has campaigned before the leader's lease has run out. The owner must call
-    /// [`note_overlap`](crate::core::Core::note_overlap).
-    Challenged,
     /// A transfer to this replica has begun.
     Transferred(u64),
     /// The same, because the leader's disk is slow.
@@ -84,7 +81,7 @@ impl Leadership {
             return Some(Action::SteppedDown);
         }
         if self.replace_ended_leader(replica, duty, &standing) {
-            return Some(Action::Challenged);
+            return Some(Action::Campaigned);
         }
         let is_new_term = std::mem::replace(&mut self.term, replica.term()) != self.term;
         if replica.awaits_election() || is_new_term && replica.leader().is_none() {
@@ -133,11 +130,10 @@ impl Leadership {
         }
         let is_fit =
             Voters::new(replica, matches!(duty, Duty::Yield | Duty::Resign), standing).fit.contains(&replica.peer());
-        if !is_fit {
-            replica.forget_leader();
-        } else if replica.campaign().is_err() {
+        if is_fit && replica.campaign().is_err() {
             return false;
         }
+        replica.forget_leader();
         self.doubted = Some((leader, doubts + 1));
         is_fit
     }

@@ -16,7 +16,7 @@ const PROBE_MS: u64 = 400;
 /// data, because a follower that restarts forgets its promise. Data relies on the log.
 ///
 /// Followers also elect another leader at once if this one's machine refuses connections. That may be a firewall, so the
-/// successor [waits](QuorumLease::may_overlap) before it does anything that would make this one's answers wrong.
+/// successor [waits](crate::Replica::may_overlap) before it does anything that would make this one's answers wrong.
 ///
 /// All times are milliseconds of one monotonic clock, provided by the owner.
 #[derive(Debug)]
@@ -28,8 +28,6 @@ pub struct QuorumLease {
     until_ms: Option<u64>,
     last_turn_ms: Option<u64>,
     transferring: bool,
-    /// Until when an earlier leader may trust its own lease.
-    overlap_until_ms: u64,
 }
 
 impl QuorumLease {
@@ -43,7 +41,6 @@ impl QuorumLease {
             until_ms: None,
             last_turn_ms: None,
             transferring: false,
-            overlap_until_ms: 0,
         }
     }
 
@@ -93,15 +90,6 @@ impl QuorumLease {
         !self.stalled(now_ms) && self.until_ms.is_some_and(|until_ms| now_ms < until_ms)
     }
 
-    /// This replica campaigns although the leader may hold a lease. Other followers may confirm it for a moment longer.
-    pub fn note_overlap(&mut self, now_ms: u64) {
-        self.overlap_until_ms = now_ms + self.length_ms + PROBE_MS;
-    }
-
-    pub fn may_overlap(&self, now_ms: u64) -> bool {
-        now_ms < self.overlap_until_ms
-    }
-
     /// The role or term changed: voids the lease and all unanswered probes.
     pub fn reset(&mut self) {
         self.void();
@@ -141,15 +129,6 @@ mod tests {
 
     fn turns(lease: &mut QuorumLease, from_ms: u64, to_ms: u64) {
         (from_ms..=to_ms).step_by(100).for_each(|now_ms| assert!(!lease.turn(now_ms)));
-    }
-
-    #[test]
-    fn an_overlap_outlasts_the_election_and_the_earlier_lease() {
-        let mut lease = QuorumLease::new(2_000, 500);
-        assert!(!lease.may_overlap(0));
-        lease.note_overlap(1_000);
-        lease.reset();
-        assert!(lease.may_overlap(2_600) && !lease.may_overlap(3_000));
     }
 
     #[test]

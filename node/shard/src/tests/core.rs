@@ -3,6 +3,7 @@
 mod clocks;
 mod giving;
 mod levels;
+mod overlap;
 mod setbacks;
 mod writes;
 

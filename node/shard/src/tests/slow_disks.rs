@@ -101,6 +101,7 @@ fn a_leader_whose_process_has_ended_is_replaced_before_the_election_timeout() {
         slow.duties.extend(yielding.map(|peer| (peer, Duty::Yield)));
         slow.run(7, false);
         assert_eq!(slow.cluster.replica(heir).serving_term(), Some(2), "{lagging} lags");
+        assert!(slow.cluster.replica(heir).may_overlap());
     }
 }
 
@@ -114,7 +115,7 @@ fn a_leader_that_only_seems_to_have_ended_is_soon_left_alone() {
         slow.cluster.replica(1).propose("x".into()).unwrap();
         slow.run(2, false);
     }
-    assert_eq!((slow.serving(), &slow.actions[..]), (Some((1, 1)), &[(3, Action::Challenged); 3][..]));
+    assert_eq!((slow.serving(), &slow.actions[..]), (Some((1, 1)), &[(3, Action::Campaigned); 3][..]));
 }
 
 #[test]

@@ -24,7 +24,7 @@ use moso_queue::leader::leases::{Grant, grant, pick_from_task, ttl_ms, usage, us
 use moso_queue::leader::schedules;
 use moso_queue::meta::MetaView;
 use moso_queue::records::class::Numbers;
-use moso_queue::records::command::{Command, JobResult, Reply, is_retry, is_submission};
+use moso_queue::records::command::{Command, JobResult, Reply, is_submission};
 use moso_queue::records::job::{Progress, Used};
 use moso_queue::{Fault, Machine, ReadyIndex};
 use moso_shard::core::{Answer, Rejected};
@@ -295,9 +295,6 @@ impl Group<JobShard> {
                     self.give(taker, now);
                 }
             }
-            Request::Command { bytes, reply } if is_retry(&bytes) && self.core().may_overlap(cx.clock.mono_ms()) => {
-                self.reject(Rejected::NotLeader, Waiter::Command(reply, now));
-            }
             Request::Command { bytes, reply } => {
                 let bytes = rules::add_to(bytes, self.core().state(), cx.node_state);
                 self.raft.core().log_progress_before(&bytes);
@@ -328,8 +325,7 @@ impl Group<JobShard> {
             },
             Request::Own(JobRequest::Quota { call, reply }) => {
                 let now_ms = cx.clock.mono_ms();
-                let is_sure = self.core().sure(now_ms) && !self.core().may_overlap(now_ms);
-                let _ = reply.send(is_sure.then(|| self.collect(&call, now_ms)).flatten());
+                let _ = reply.send(self.core().may_hold_quota(now_ms).then(|| self.collect(&call, now_ms)).flatten());
             }
             Request::Own(JobRequest::Heartbeat { call, reply }) => {
                 let HeartbeatCall { session, beats, settled, measured, waits, log_url, work_done } = call;

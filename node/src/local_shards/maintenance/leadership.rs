@@ -40,7 +40,6 @@ pub fn tick<K: Kind>(
         Some(Action::Shed(heir)) => {
             tracing::warn!(shard, to = node_of(heir), "the disk is slow: transferring shard leadership");
         }
-        Some(Action::Challenged) => group.raft.core().note_overlap(now_ms),
         Some(Action::Campaigned | Action::Transferred(_) | Action::Probed) | None => {}
     }
 }

@@ -57,7 +57,6 @@ impl Group {
         self.note(around, format_args!("steers: {action:x?}"));
         let (what, to) = match action {
             Action::Campaigned => ("leaderships: early campaigns", Some(own)),
-            Action::Challenged => ("leaderships: ended leaders challenged", Some(own)),
             Action::Transferred(heir) => ("leaderships: handed over", Some(node_of(heir))),
             Action::Shed(heir) => ("leaderships: shed by a slow node", Some(node_of(heir))),
             Action::Probed => ("leaderships: slow nodes probed", None),
