@@ -10,6 +10,9 @@ const WINDOW_JOBS: u64 = 100;
 /// A worker that needs this long for a window costs little anywhere. Such workers can be thousands, so they stay spread
 /// over the nodes.
 const WINDOW_MS_MAX: u64 = 60_000;
+/// The local share is the average of this many windows. A window can be a single batch, and a worker whose node leads a
+/// part of its queue gets some batches from elsewhere. Moving for each would cost more than forwarding it.
+const WINDOWS_AVERAGED: u64 = 8;
 
 /// The latest jobs of a worker's stream.
 #[derive(Debug, Default)]
@@ -17,6 +20,9 @@ pub struct Window {
     /// `None` in the first window, which may hold results that have piled up during an outage.
     began_ms: Option<u64>,
     origins: Origins,
+    /// The number of windows in the average, and the share of their jobs that were local, in thousandths.
+    averaged: u64,
+    local: u64,
 }
 
 /// Numbers of jobs, by the node that leads their shards.
@@ -29,14 +35,21 @@ impl Window {
         *self.origins.0.entry(node).or_default() += jobs;
     }
 
-    /// Begins the next window if this one is full. Returns the full one if its worker was busy.
-    pub fn turn(&mut self, now_ms: u64) -> Option<Origins> {
+    /// Begins the next window if this one is full. Returns the full one if its worker, which is at node `own`, was busy.
+    pub fn turn(&mut self, own: u32, now_ms: u64) -> Option<Origins> {
         if self.origins.all() < WINDOW_JOBS {
             return None;
         }
         let origins = std::mem::take(&mut self.origins);
+        self.averaged = WINDOWS_AVERAGED.min(self.averaged + 1);
+        self.local = (self.local * (self.averaged - 1) + 1_000 * origins.of(own) / origins.all()) / self.averaged;
         let began_ms = self.began_ms.replace(now_ms)?;
         (now_ms < began_ms + WINDOW_MS_MAX).then_some(origins)
+    }
+
+    /// Whether at least half of the worker's jobs have lately come from its own node.
+    pub fn is_mostly_local(&self) -> bool {
+        self.local >= 500
     }
 }
 
@@ -87,13 +100,26 @@ mod tests {
         let mut window = Window::default();
         let mut after = |jobs, now_ms| {
             window.add(2, jobs);
-            window.turn(now_ms).map(|origins| origins.of(2))
+            window.turn(1, now_ms).map(|origins| origins.of(2))
         };
         assert_eq!(after(10 * WINDOW_JOBS, 0), None);
         assert_eq!(after(WINDOW_JOBS - 1, 1), None);
         assert_eq!(after(1, WINDOW_MS_MAX - 1), Some(WINDOW_JOBS));
         assert_eq!(after(WINDOW_JOBS, 2 * WINDOW_MS_MAX - 1), None);
         assert_eq!(after(WINDOW_JOBS, 2 * WINDOW_MS_MAX), Some(WINDOW_JOBS));
+    }
+
+    #[test]
+    fn a_few_batches_from_elsewhere_leave_a_worker_local() {
+        let mut window = Window::default();
+        let mut after = |node| {
+            window.add(node, WINDOW_JOBS);
+            window.turn(1, 0);
+            window.is_mostly_local()
+        };
+        assert!(!after(2));
+        assert!([1, 1, 1, 2].repeat(10).into_iter().all(&mut after));
+        assert!(after(2) && !(0..4).all(|_| after(2)));
     }
 
     #[test]

@@ -13,11 +13,12 @@ impl Session {
             let leader = JobId(jobs[0]).shard().and_then(|shard| state.leader(shard.0));
             window.add(leader.unwrap_or(0), jobs.len() as u64);
         }
-        let Some(origins) = window.turn(state.clock.mono_ms()) else { return };
+        let Some(origins) = window.turn(state.node, state.clock.mono_ms()) else { return };
         if origins.of(state.node) > 0 {
             self.api.sessions.note_local_work(self.number);
         }
-        if let Some(advised) = origins.advice(state.node, |node| self.serves_workers(node), rand::random())
+        if !window.is_mostly_local()
+            && let Some(advised) = origins.advice(state.node, |node| self.serves_workers(node), rand::random())
             && let Some(node) = state.meta.load().node(advised)
         {
             frame.advised_node = node.api.clone();
