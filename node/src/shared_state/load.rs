@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Number of submissions that represent all others. That places a cut to within a few percent.
+/// Number of submissions that represent all others. That shows the part of each busy queue and frequent key.
 const SAMPLES: usize = 256;
 /// Once there are enough samples, only one submission in this many replaces one, so that they cover more than a few frames.
 const STRIDE: u64 = 16;

@@ -3,19 +3,30 @@
 //! The fewer shards share the work, the more jobs share a log entry. So there is one home until its thread is busy, its
 //! shard is much larger than others, or a disk fills up.
 
+mod work;
+
+pub use work::Sample;
+
 use super::MetaView;
 use crate::base::limits::CLASSES_MAX;
 use moso_proto::homes::{Homes, QUEUE_BITS, Range};
 use moso_proto::setting;
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
+use work::Work;
 
 /// A home gives work away once its thread is this busy in two looks in a row, in thousandths.
 const HOT: u32 = 700;
-/// The thread that takes it must be less busy by this much. A smaller difference would not pay for the move.
+/// From here on, how busy a thread is no longer tells how much it lacks.
+const FULL: u32 = 900;
+/// The thread that takes work must be less busy by this much. A smaller difference would not pay for the move.
 const GAP: u32 = 200;
 /// That difference times the number of looks for which it has lasted. Each move disturbs the load for a moment, so a
 /// small difference must last long enough to be more than that.
 const GAP_LOOKS: u32 = 1_400;
+/// A thread that had to give work away for being busier than others gets no even share for this many looks. Its machine
+/// may be slower, or its jobs more expensive.
+const SPARED_LOOKS: u32 = 600;
 /// Two homes join if their threads have together been less busy than this. It is far below [`HOT`], so they stay joined.
 const QUIET: u32 = 400;
 /// Number of looks for which they must have been, and for which nothing else must have moved.
@@ -44,19 +55,19 @@ pub struct Led {
     pub classes: u32,
 }
 
-/// The position of a recent submission, and how much work it stands for.
-pub type Sample = (u32, u64);
-
 #[derive(Default)]
 pub struct Planner {
     epoch: u64,
     /// How busy each thread was in the looks since the last move, the latest first.
     history: BTreeMap<Thread, Vec<u32>>,
+    work: Work,
+    /// The threads that get no even share, and for how many more looks.
+    spared: BTreeMap<Thread, u32>,
 }
 
 impl Planner {
     /// Looks at the cluster, about once a second. Returns the ranges to move, in order, with their new homes.
-    pub fn look(&mut self, view: &MetaView, led: &[Led], mut samples: Vec<Sample>) -> Vec<(Range, u16)> {
+    pub fn look(&mut self, view: &MetaView, led: &[Led], samples: Vec<Sample>) -> Vec<(Range, u16)> {
         let homes = view.homes();
         if std::mem::replace(&mut self.epoch, homes.epoch) != homes.epoch {
             self.history.clear();
@@ -68,11 +79,12 @@ impl Planner {
             history.insert(0, busy);
             history.truncate(QUIET_LOOKS as usize);
         }
+        self.work.add(samples);
+        self.spared.retain(|_, looks| std::mem::replace(looks, looks.saturating_sub(1)) > 0);
         if homes.handover.is_some() {
             return Vec::new();
         }
-        samples.sort_unstable();
-        Look::new(view, led, &samples, &self.history).plan()
+        Look::new(view, led, self).plan()
     }
 }
 
@@ -81,8 +93,10 @@ struct Look<'a> {
     /// The shards that are homes.
     used: BTreeSet<u16>,
     led: &'a [Led],
-    samples: &'a [Sample],
+    /// Estimated only if a home may have to be divided.
+    samples: LazyCell<Vec<Sample>, Box<dyn FnOnce() -> Vec<Sample> + 'a>>,
     history: &'a BTreeMap<Thread, Vec<u32>>,
+    spared: &'a mut BTreeMap<Thread, u32>,
     jobs_max: u64,
     backlog_step: u64,
     least_live: u64,
@@ -92,15 +106,17 @@ struct Look<'a> {
 }
 
 impl<'a> Look<'a> {
-    fn new(view: &'a MetaView, led: &'a [Led], samples: &'a [Sample], history: &'a BTreeMap<Thread, Vec<u32>>) -> Self {
+    fn new(view: &'a MetaView, led: &'a [Led], planner: &'a mut Planner) -> Self {
+        let Planner { history, work, spared, .. } = planner;
         let (homes, jobs_max) = (view.homes(), view.setting(&setting::SHARD_JOBS_MAX));
         let least = |of: fn(&Led) -> u64| led.iter().filter(|led| !led.lacks_space).map(of).min().unwrap_or(0);
         Look {
             homes,
             used: homes.shards_in(Range::ALL),
             led,
-            samples,
+            samples: LazyCell::new(Box::new(|| work.estimate())),
             history,
+            spared,
             jobs_max,
             backlog_step: (jobs_max / 4).clamp(1, BACKLOG_STEP),
             least_live: least(|led| led.live),
@@ -112,11 +128,18 @@ impl<'a> Look<'a> {
     fn plan(mut self) -> Vec<(Range, u16)> {
         let mut homes: Vec<Led> = self.led.iter().filter(|led| self.used.contains(&led.shard)).copied().collect();
         homes.sort_by_key(|home| std::cmp::Reverse(home.busy));
-        let mut moves = Vec::new();
+        let (mut moves, mut hot) = (Vec::new(), Vec::new());
         for home in &homes {
             let away = self.vacate(home);
-            moves.extend(if away.is_empty() { self.relieve(home).into_iter().collect() } else { away });
+            hot.extend(self.heat(home).filter(|_| away.is_empty()).map(|heat| (home, heat)));
+            moves.extend(away);
         }
+        let shared: Vec<_> =
+            hot.iter().filter(|(_, heat)| *heat >= FULL).filter_map(|(home, _)| self.share(home)).collect();
+        if shared.is_empty() {
+            moves.extend(hot.iter().filter_map(|(home, heat)| self.relieve(home, *heat)));
+        }
+        moves.extend(shared);
         if moves.is_empty() { self.join(&homes).unwrap_or_default() } else { moves }
     }
 
@@ -154,7 +177,7 @@ impl<'a> Look<'a> {
         let Some(first) = self.target(is_better) else { return Vec::new() };
         let mut moves: Vec<_> = self.ranges_of(home.shard).map(|range| (range, first.shard)).collect();
         if self.used.len() < self.needed_homes()
-            && let Some(half) = self.part(home.shard, 500)
+            && let Some(half) = self.part(home.shard, self.work_of(home.shard) / 2)
             && let Some(second) = self.target(|look, led| led.shard != first.shard && is_better(look, led))
         {
             // The half goes first, so that its keys are copied only once.
@@ -168,18 +191,68 @@ impl<'a> Look<'a> {
         moves
     }
 
-    /// Gives as much of a busy home's work to another thread as makes both equally busy.
-    fn relieve(&mut self, home: &Led) -> Option<(Range, u16)> {
-        let lasting = *self.history.get(&home.thread)?.get(..2)?.iter().min()?;
-        if lasting < HOT {
+    /// How busy a home's thread has been in both of the last looks, if that is enough to give work away.
+    fn heat(&self, home: &Led) -> Option<u32> {
+        self.history.get(&home.thread)?.get(..2)?.iter().copied().min().filter(|busy| *busy >= HOT)
+    }
+
+    fn may_help(&self, home: &Led, other: &Led) -> bool {
+        other.has_idle_cores && self.burden(other) <= self.burden(home)
+    }
+
+    /// The estimated work of each thread's homes.
+    fn work_by_thread(&self) -> BTreeMap<Thread, u64> {
+        let mut threads = BTreeMap::new();
+        self.led.iter().for_each(|led| *threads.entry(led.thread).or_default() += self.work_of(led.shard));
+        threads
+    }
+
+    fn work_of(&self, shard: u16) -> u64 {
+        self.ranges_of(shard).flat_map(|range| self.samples_in(range)).map(|(_, work)| work).sum()
+    }
+
+    fn samples_in(&self, range: Range) -> &[Sample] {
+        let from = &self.samples[self.samples.partition_point(|(position, _)| *position < range.first)..];
+        &from[..from.partition_point(|(position, _)| *position <= range.last)]
+    }
+
+    /// Moves what a full thread has beyond an even share of the work to one of the threads that have least.
+    ///
+    /// How busy they are would understate the difference. A full thread cannot show how much it lacks, and the others
+    /// are busy with copying its log and forwarding its jobs.
+    fn share(&mut self, home: &Led) -> Option<(Range, u16)> {
+        let work = self.work_by_thread();
+        let (own, even) = (work[&home.thread], work.values().sum::<u64>() / work.len() as u64);
+        let is_open = |look: &Self, led: &Led| look.may_help(home, led) && !look.spared.contains_key(&led.thread);
+        let least = self.led.iter().filter(|led| is_open(self, led)).map(|led| work[&led.thread]).min()?;
+        if even == 0 || own <= even + even / 8 || own <= least + even / 4 || self.chosen.contains(&home.thread) {
             return None;
         }
-        let has_room = |look: &Self, led: &Led| {
-            let is_free = led.has_idle_cores && look.gap(home, led).is_some() && !look.chosen.contains(&led.thread);
-            is_free && look.burden(led) <= look.burden(home)
-        };
-        let to = self.target(has_room)?;
-        Some((self.part(home.shard, u64::from(self.gap(home, &to)? * 500 / lasting))?, to.shard))
+        let to = self.target(|look, led| {
+            let (own, others) = (&look.history[&home.thread], &look.history[&led.thread]);
+            let looks = own.iter().zip(others);
+            let is_less_busy = looks.map(|(own, others)| i64::from(*own) - i64::from(*others)).sum::<i64>() > 0;
+            // A node that has missed a look has lost its samples, and only seems to get little.
+            let has_least = work[&led.thread] <= least + even / 8 && others.len() >= own.len().min(work::LOOKS_MAX);
+            is_open(look, led) && is_less_busy && has_least && !look.chosen.contains(&led.thread)
+        })?;
+        let (half, lack) = ((own - work[&to.thread]) / 2, even.saturating_sub(work[&to.thread]));
+        // Whole shares can be divided again without leaving small ranges.
+        let moved = if half >= even { (half + even / 4) / even * even } else { half.max(lack).min(own - even) };
+        self.chosen.insert(home.thread);
+        Some((self.part(home.shard, moved.min(self.work_of(home.shard) / 2))?, to.shard))
+    }
+
+    /// Gives as much of a hot home's work to another thread as makes both equally busy.
+    fn relieve(&mut self, home: &Led, heat: u32) -> Option<(Range, u16)> {
+        let to = self.target(|look, led| {
+            look.may_help(home, led) && look.gap(home, led).is_some() && !look.chosen.contains(&led.thread)
+        })?;
+        let moved = self.work_of(home.shard) / u64::from(2 * heat) * u64::from(self.gap(home, &to)?);
+        // Jobs differ in cost, so a move can overshoot. Work goes back in small steps, or it would do so forever.
+        let part = self.part(home.shard, if self.spared.contains_key(&to.thread) { moved / 4 } else { moved })?;
+        self.spared.insert(home.thread, SPARED_LOOKS);
+        Some((part, to.shard))
     }
 
     /// How much less busy another thread has been than the home's in each of the last looks, if that justifies a move.
@@ -192,15 +265,11 @@ impl<'a> Look<'a> {
         least.take_while(|gap| *gap >= GAP).zip(1..).find(|(gap, looks)| gap * looks >= GAP_LOOKS).map(|(gap, _)| gap)
     }
 
-    /// The end of one of a shard's ranges that brings about this many thousandths of its work. Queues stay whole if possible.
-    fn part(&self, shard: u16, permille: u64) -> Option<Range> {
-        let samples = |range: Range| self.samples.iter().filter(move |(position, _)| range.contains(*position));
-        let work = |range: Range| samples(range).map(|(_, work)| work).sum::<u64>();
-        let total: u64 = self.ranges_of(shard).map(work).sum();
-        let wanted = total * permille / 1_000;
-        let mut best = None;
+    /// The end of one of a shard's ranges that brings about this much of its work. Queues stay whole if possible.
+    fn part(&self, shard: u16, wanted: u64) -> Option<Range> {
+        let (total, mut best) = (self.work_of(shard), None);
         for range in self.ranges_of(shard) {
-            let (mut moved, mut from_end) = (0, samples(range).rev().peekable());
+            let (mut moved, mut from_end) = (0, self.samples_in(range).iter().rev().peekable());
             while let Some(&(position, work)) = from_end.next() {
                 moved += work;
                 let (first, splits_queue) = match from_end.peek() {

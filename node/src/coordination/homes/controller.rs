@@ -20,6 +20,8 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
 const LOOK: Duration = Duration::from_secs(1);
+/// The busiest node is the slowest to answer, and its home can be relieved only if it does.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(4);
 /// The pause before a handover that has failed is carried out again.
 const RETRY: Duration = Duration::from_millis(100);
 /// The author that is recorded for changes of the table.
@@ -111,7 +113,7 @@ impl Controller<'_> {
         let node_state = &self.router.node_state;
         let ask = async |&node: &u32| match node == node_state.node {
             true => Some((node, node_state.load.report(node_state.clock.mono_us()))),
-            false => Some((node, timeout(LOOK, self.router.send(node, 0, &GetLoad {})).await.ok()?.ok()?)),
+            false => Some((node, timeout(LOAD_TIMEOUT, self.router.send(node, 0, &GetLoad {})).await.ok()?.ok()?)),
         };
         let mut calls = Vec::new();
         for node in view.nodes().keys() {

@@ -9,6 +9,12 @@ struct Cluster {
     planner: Planner,
     led: Vec<Led>,
     samples: Vec<Sample>,
+    /// What a thread spends on other threads' homes, in thousandths.
+    overhead: u32,
+    /// A thread that needs twice the time for its work.
+    slow: Option<Thread>,
+    /// A queue whose jobs cost seven times as much as others.
+    expensive: Option<Range>,
 }
 
 impl Cluster {
@@ -22,7 +28,9 @@ impl Cluster {
             |shard: u16| Led { shard, thread: (u32::from(shard) % nodes, 0), has_idle_cores: true, ..Led::default() };
         let keys = |queue| (0..240).map(move |key| (position(point_of_key(queue, &key.to_string())), 10));
         let samples = queues.iter().copied().flat_map(keys).collect();
-        let mut cluster = Cluster { meta, planner: Planner::default(), led: (1..=24).map(led).collect(), samples };
+        let led = (1..=24).map(led).collect();
+        let mut cluster =
+            Cluster { meta, planner: Planner::default(), led, samples, overhead: 0, slow: None, expensive: None };
         assert!(cluster.put(&Homes::default().settled()));
         cluster
     }
@@ -43,10 +51,12 @@ impl Cluster {
         for _ in 0..looks {
             let (homes, mut busy) = (self.homes(), BTreeMap::<Thread, u32>::new());
             for (position, _) in &self.samples {
-                *busy.entry(self.led[usize::from(homes.of(*position)) - 1].thread).or_default() += load;
+                let cost = if self.expensive.is_some_and(|queue| queue.contains(*position)) { 7 * load } else { load };
+                *busy.entry(self.led[usize::from(homes.of(*position)) - 1].thread).or_default() += cost;
             }
             for led in &mut self.led {
-                led.busy = (busy.get(&led.thread).unwrap_or(&0) / self.samples.len() as u32).min(1_000);
+                let own = busy.get(&led.thread).unwrap_or(&0) / self.samples.len() as u32;
+                led.busy = (self.overhead + if self.slow == Some(led.thread) { 2 * own } else { own }).min(1_000);
             }
             for (range, to) in self.planner.look(&MetaView::new(&self.meta).unwrap(), &self.led, self.samples.clone()) {
                 let moved = self.homes().moved(range, to).unwrap();
@@ -75,6 +85,40 @@ fn one_queue_spreads_over_all_nodes_and_comes_back_when_it_is_quiet() {
 }
 
 #[test]
+fn full_threads_get_even_shares_from_few_samples_although_the_others_look_busy() {
+    let mut cluster = Cluster::new(12, &["one"]);
+    cluster.overhead = 850;
+    for look in 0..20 {
+        let key = |nth| (position(point_of_key("one", &format!("{look}-{nth}"))), 100);
+        cluster.samples = (0..10).map(key).collect();
+        cluster.run(1, 1_800);
+    }
+    let (homes, queue, mut widths) = (cluster.homes(), Range::of_queue("one"), BTreeMap::<u16, u32>::new());
+    (queue.first..=queue.last).for_each(|position| *widths.entry(homes.of(position)).or_default() += 1);
+    let even = (queue.last - queue.first) / 12;
+    assert!(widths.len() == 12 && widths.values().all(|width| width.abs_diff(even) < even / 8), "{widths:?}");
+}
+
+#[test]
+fn a_slow_thread_does_not_get_back_what_it_gave_away() {
+    let mut cluster = Cluster::new(3, &["one"]);
+    cluster.slow = Some((0, 0));
+    cluster.run(60, 2_100);
+    assert!(cluster.led.iter().all(|led| (HOT..1_000).contains(&led.busy)), "{:?}", cluster.led);
+    assert_eq!(cluster.run(SPARED_LOOKS - 60, 2_100), 0);
+}
+
+#[test]
+fn queues_whose_jobs_differ_in_cost_come_to_rest() {
+    let mut cluster = Cluster::new(6, &["cheap"]);
+    let keys = |queue, count| (0..count).map(move |key: u32| (position(point_of_key(queue, &key.to_string())), 10));
+    cluster.samples = keys("cheap", 1_800).chain(keys("expensive", 200)).collect();
+    cluster.expensive = Some(Range::of_queue("expensive"));
+    cluster.run(150, 2_900);
+    assert_eq!(cluster.run(100, 2_900), 0, "{:?}", cluster.led);
+}
+
+#[test]
 fn busy_homes_do_not_follow_the_noise_of_their_load() {
     let mut cluster = Cluster::new(3, &["one"]);
     cluster.run(60, 2_700);
@@ -90,7 +134,7 @@ fn busy_homes_do_not_follow_the_noise_of_their_load() {
 fn whole_queues_move_before_one_is_split() {
     let queues = ["mail", "images", "reports", "search"];
     let mut cluster = Cluster::new(3, &queues);
-    assert_eq!(cluster.run(20, 1_000), 1);
+    assert_eq!(cluster.run(20, 850), 1);
     assert!(queues.iter().all(|queue| cluster.homes().shards_in(Range::of_queue(queue)).len() == 1));
 }
 
