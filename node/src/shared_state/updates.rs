@@ -98,6 +98,8 @@ pub struct NodeReport {
     since: ArcSwap<SkipMap<u32, ArcSwap<ByShard>>>,
     /// The bits of the queues that may have work, so that a lease request skips the other nodes quickly.
     queues: AtomicU64,
+    /// The number of reports and updates so far.
+    version: AtomicU64,
     /// Parsed once, because periodic tasks read those of every node several times a second.
     vitals: RwLock<Option<Arc<Vitals>>>,
 }
@@ -124,6 +126,7 @@ impl NodeReport {
 
     /// Stores a full report.
     pub fn all(&self, mut hints: NodeHints) {
+        self.version.fetch_add(1, Ordering::SeqCst);
         hints.shards.iter_mut().for_each(|shard| shard.queues.sort_unstable_by_key(|hint| hint.queue));
         let queues = hints.shards.iter().flat_map(|shard| &shard.queues).fold(0, |bits, hint| bits | bit(hint.queue));
         self.all.store(Arc::new(hints));
@@ -146,13 +149,14 @@ impl NodeReport {
     }
 
     pub fn updates(&self, updates: &[(u16, QueueHint)]) {
+        self.version.fetch_add(1, Ordering::SeqCst);
         for (shard, hint) in updates {
             self.update(*shard, hint, |_| true);
         }
     }
 
-    /// `replaces` decides about an earlier update.
-    fn update(&self, shard: u16, hint: &QueueHint, replaces: fn(&QueueHint) -> bool) {
+    /// `replaces` is given the earlier update, if there is one.
+    fn update(&self, shard: u16, hint: &QueueHint, replaces: impl Fn(Option<&QueueHint>) -> bool) {
         let since = self.since.load();
         if since.len() >= KEPT_MAX {
             return;
@@ -161,9 +165,9 @@ impl NodeReport {
         since.get_or_insert_with(hint.queue, Default::default).value().rcu(|shards| {
             let mut shards = ByShard::clone(shards);
             match shards.binary_search_by_key(&shard, |(shard, _)| *shard) {
-                Ok(at) if replaces(&shards[at].1) => shards[at].1 = new.clone(),
-                Ok(_) => {}
-                Err(at) => shards.insert(at, (shard, new.clone())),
+                Ok(at) if replaces(Some(&shards[at].1)) => shards[at].1 = new.clone(),
+                Err(at) if replaces(None) => shards.insert(at, (shard, new.clone())),
+                _ => {}
             }
             shards
         });
@@ -174,7 +178,19 @@ impl NodeReport {
     /// a shard has, and not whether it has any.
     pub fn refine(&self, shard: u16, hint: &QueueHint) {
         if hint.ready > 0 && self.has_work(shard, hint.queue) {
-            self.update(shard, hint, |earlier| earlier.ready > 0);
+            self.update(shard, hint, |earlier| earlier.is_none_or(|earlier| earlier.ready > 0));
+        }
+    }
+
+    pub fn version(&self) -> u64 {
+        self.version.load(Ordering::SeqCst)
+    }
+
+    /// Stores that a lease reply has shown no work, so that other requests do not ask in vain until the node says so
+    /// itself. `version` is from before the call. Anything that the node has sent since may be newer than the reply.
+    pub fn found_empty(&self, shard: u16, queue: u32, version: u64) {
+        if self.has_work(shard, queue) {
+            self.update(shard, &QueueHint { queue, ..QueueHint::default() }, |_| self.version() == version);
         }
     }
 
@@ -246,6 +262,18 @@ mod tests {
         assert_eq!([told.hint(1, 7), told.hint(1, 9), told.hint(4, 7)], [hint(7, 0), hint(9, 5), hint(7, 30)]);
         told.all(all());
         assert_eq!((work(&told, 7), work(&told, 8)), (vec![(1, 1), (4, 2)], vec![]));
+    }
+
+    #[test]
+    fn an_empty_reply_counts_unless_the_node_has_sent_something_since_the_call() {
+        let told = NodeReport::default();
+        told.updates(&[(1, hint(7, 5)), (4, hint(7, 2))]);
+        let version = told.version();
+        told.found_empty(1, 7, version);
+        assert_eq!(work(&told, 7), [(4, 2)]);
+        told.updates(&[(4, hint(7, 3))]);
+        told.found_empty(4, 7, version);
+        assert_eq!(work(&told, 7), [(4, 3)]);
     }
 
     #[test]

@@ -52,14 +52,18 @@ impl Dispatcher {
             return vec![owned(answer, session, &self.router)];
         }
         let (router, shards) = (self.router.clone(), parts.iter().map(|part| part.shard).collect::<Vec<_>>());
-        let body = encode_parts(query, &parts);
+        let (queue, body) = (query.queue, encode_parts(query, &parts));
         let call = async move {
+            let version = router.node_state.hints().get(&node).map_or(0, |report| report.version());
             let answers = router.call(node, first, lease::KIND, body).await.and_then(decode_answers);
             let answers = answers.unwrap_or_else(|fault| vec![Err(fault); shards.len()]);
             if let Some(report) = router.node_state.hints().get(&node) {
                 for (shard, answer) in shards.into_iter().zip(&answers) {
-                    let left = answer.iter().flat_map(|(_, findings)| findings.left.iter().flatten());
-                    left.for_each(|hint| report.refine(shard, hint));
+                    let Ok((_, Findings { left: Some(left), .. })) = answer else { continue };
+                    left.iter().for_each(|hint| report.refine(shard, hint));
+                    if left.iter().all(|hint| hint.queue != queue) {
+                        report.found_empty(shard, queue, version);
+                    }
                 }
             }
             answers.into_iter().map(|answer| owned(answer, session, &router)).collect()
