@@ -262,9 +262,6 @@ impl<M: Machine, T> Core<M, T> {
     /// # Errors
     /// Returns the waiter, and why the command was refused.
     pub fn command(&mut self, command: &[u8], waiter: T) -> Result<(), (Rejected, T)> {
-        if self.replica.may_overlap() && M::revokes_answers(command) {
-            return Err((Rejected::NotLeader, waiter));
-        }
         let priority = M::priority(command);
         match self.room(priority) {
             Ok(()) => {

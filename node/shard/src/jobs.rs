@@ -23,9 +23,7 @@ use moso_queue::dispatch::ready::Popped;
 use moso_queue::leader::ready_jobs::Startable;
 pub use moso_queue::leader::upstream::Wait;
 use moso_queue::machine::unwritten::Changes;
-use moso_queue::records::command::{
-    Command, EntryBuilder, Reply, ResultStatus, has_results, is_chunk, is_retry, is_submission,
-};
+use moso_queue::records::command::{Command, EntryBuilder, Reply, ResultStatus, has_results, is_chunk, is_submission};
 use moso_queue::records::effect::{Jump, Signal};
 use moso_queue::records::job::ClassKeyRef;
 use moso_queue::records::job::WorkDone;
@@ -241,11 +239,6 @@ impl crate::Machine for Jobs {
         has_results(command) || is_submission(command) && !is_chunk(command)
     }
 
-    /// An earlier leader would still report the ends of jobs that run again.
-    fn revokes_answers(command: &[u8]) -> bool {
-        is_retry(command)
-    }
-
     /// A result for an ended job is compared with the archive.
     fn needs_store(reply: &Reply) -> bool {
         let ended = ResultStatus::Refused(Code::AlreadyEnded);
@@ -270,11 +263,6 @@ impl<T> Core<Jobs, T> {
     /// Whether this replica serves, and no other one can lead.
     pub fn sure(&self, now_ms: u64) -> bool {
         self.serves() && self.quorum.valid(now_ms)
-    }
-
-    /// Whether this replica may hold quota under caps. An earlier leader would not count the jobs that start with it.
-    pub fn may_hold_quota(&self, now_ms: u64) -> bool {
-        self.sure(now_ms) && !self.replica.may_overlap()
     }
 
     /// How often the circuit breaker has paused lease expiry under this leadership.

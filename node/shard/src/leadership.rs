@@ -12,16 +12,10 @@ const LOOK_MS: u64 = 500;
 /// look tries again, because under load it soon catches up for a moment.
 const BALANCE_MS: u64 = 5_000;
 
-/// How often a follower gives up a leader that seems to have ended. A late message can undo that, but a leader that keeps
-/// sending is alive.
-const DOUBTS_MAX: u8 = 3;
-
 /// What a node knows of the node of a voter, which may be itself.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Standing {
     pub is_connected: bool,
-    /// Its machine refuses connections, so its process has ended.
-    pub has_ended: bool,
     /// It is not stopping, its disk is neither full nor hung, and its replica is not damaged.
     pub may_lead: bool,
     pub is_preferred: bool,
@@ -60,13 +54,11 @@ pub struct Leadership {
     balance_at_ms: u64,
     /// The replica's term at the last tick.
     term: u64,
-    /// The leader that seems to have ended, and how often this replica has acted on that.
-    doubted: Option<(u64, u8)>,
 }
 
 impl Leadership {
     pub fn new(replica: &Replica, now_ms: u64) -> Self {
-        Leadership { look_at_ms: now_ms, balance_at_ms: now_ms + BALANCE_MS, term: replica.term(), doubted: None }
+        Leadership { look_at_ms: now_ms, balance_at_ms: now_ms + BALANCE_MS, term: replica.term() }
     }
 
     /// Called after each tick of the replica. `standing` describes a voter, given its replica id.
@@ -79,9 +71,6 @@ impl Leadership {
     ) -> Option<Action> {
         if duty == Duty::Resign && replica.step_down() {
             return Some(Action::SteppedDown);
-        }
-        if self.replace_ended_leader(replica, duty, &standing) {
-            return Some(Action::Campaigned);
         }
         let is_new_term = std::mem::replace(&mut self.term, replica.term()) != self.term;
         if replica.awaits_election() || is_new_term && replica.leader().is_none() {
@@ -117,25 +106,6 @@ impl Leadership {
         } else {
             None
         }
-    }
-
-    /// Campaigns without waiting for the election timeout. Every follower does, because a pre-candidate also grants
-    /// pre-votes, and only those with the longest log can win. A follower that still hears the leader refuses.
-    fn replace_ended_leader(&mut self, replica: &mut Replica, duty: Duty, standing: impl Fn(u64) -> Standing) -> bool {
-        self.doubted = self.doubted.filter(|(peer, _)| standing(*peer).has_ended);
-        let Some(leader) = replica.leader().filter(|leader| *leader != replica.peer()) else { return false };
-        let doubts = self.doubted.filter(|(peer, _)| *peer == leader).map_or(0, |(_, doubts)| doubts);
-        if doubts == DOUBTS_MAX || !standing(leader).has_ended {
-            return false;
-        }
-        let is_fit =
-            Voters::new(replica, matches!(duty, Duty::Yield | Duty::Resign), standing).fit.contains(&replica.peer());
-        if is_fit && replica.campaign().is_err() {
-            return false;
-        }
-        replica.forget_leader();
-        self.doubted = Some((leader, doubts + 1));
-        is_fit
     }
 
     fn balance(&mut self, replica: &mut Replica, duty: Duty, voters: &Voters, now_ms: u64) -> Option<Action> {

@@ -15,9 +15,6 @@ const PROBE_MS: u64 = 400;
 /// The lease controls only how a leader treats workers: it expires leases and answers heartbeats. It does not protect
 /// data, because a follower that restarts forgets its promise. Data relies on the log.
 ///
-/// Followers also elect another leader at once if this one's machine refuses connections. That may be a firewall, so the
-/// successor [waits](crate::Replica::may_overlap) before it does anything that would make this one's answers wrong.
-///
 /// All times are milliseconds of one monotonic clock, provided by the owner.
 #[derive(Debug)]
 pub struct QuorumLease {

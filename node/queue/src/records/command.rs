@@ -19,9 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub use super::layout::submit::set_backoff;
 pub use super::submit::{Submit, SubmitJob};
-pub use encoding::{
-    at_home, content_of, encode_submit, has_results, is_action, is_chunk, is_retry, is_submission, set_content,
-};
+pub use encoding::{at_home, content_of, encode_submit, has_results, is_action, is_chunk, is_submission, set_content};
 pub use entry::{EntryBuilder, read_entry};
 pub use workflow::{
     Amend, EndedAs, Input, MergeOptions, ParentOptions, Revision, StepChange, SubmitWorkflow, Update, WorkflowOptions,

@@ -92,11 +92,6 @@ pub trait Machine: Sized {
         false
     }
 
-    /// Whether a command would make wrong what an earlier leader may still answer from its memory.
-    fn revokes_answers(_command: &[u8]) -> bool {
-        false
-    }
-
     /// Determines how soon a command is refused under load.
     fn priority(_command: &[u8]) -> Priority {
         Priority::High

@@ -25,8 +25,6 @@ use std::collections::BTreeSet;
 pub(super) struct Election {
     /// Ticks for which the election timer stays stopped once the term and vote are on disk.
     patience_ticks: u32,
-    /// Ticks until the lease of a forgotten leader has run out.
-    overlap_ticks: u32,
     /// The term in which this replica has campaigned without a result so far, and the votes that it has.
     candidacy: Option<(u64, BTreeSet<u64>)>,
     /// The rivals whose pre-votes this pre-candidate ignores until it asks again.
@@ -47,17 +45,6 @@ impl Replica {
         self.follow_candidacy();
         self.election.ceded.clear();
         self.raw.campaign().map_err(|_| self.busy("Raft did not start an election"))
-    }
-
-    /// Lets this replica vote for another, or lead, before the election timeout has passed.
-    pub(crate) fn forget_leader(&mut self) {
-        self.raw.raft.leader_id = raft::INVALID_ID;
-        self.election.overlap_ticks = self.config.election_ticks;
-    }
-
-    /// Whether a leader that was given up early may still trust its lease, and answer from its memory.
-    pub fn may_overlap(&self) -> bool {
-        self.election.overlap_ticks > 0
     }
 
     /// Campaign after exactly `election_ticks` plus this many; `None` lets the replica choose. For simulations.
@@ -95,7 +82,6 @@ impl Replica {
     pub(super) fn tick_raft(&mut self) {
         self.follow_candidacy();
         self.pin_election();
-        self.election.overlap_ticks = self.election.overlap_ticks.saturating_sub(1);
         let (awaits, patience) = (self.awaits_election(), self.election.patience_ticks);
         self.election.patience_ticks = match awaits {
             true if self.is_promising() => (patience + 2).min(self.write_ticks_max()),

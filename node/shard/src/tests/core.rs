@@ -3,7 +3,6 @@
 mod clocks;
 mod giving;
 mod levels;
-mod overlap;
 mod setbacks;
 mod writes;
 

@@ -14,8 +14,6 @@ struct Slow {
     writing: BTreeMap<u64, (u64, usize)>,
     leaderships: BTreeMap<u64, Leadership>,
     duties: BTreeMap<u64, Duty>,
-    /// The replicas whose machines refuse connections.
-    ended: Vec<u64>,
     actions: Vec<(u64, Action)>,
     now: u64,
 }
@@ -26,8 +24,8 @@ impl Slow {
         cluster.nodes.values_mut().for_each(|node| node.writes_at_once = false);
         let leaderships = cluster.nodes.iter().map(|(peer, node)| (*peer, Leadership::new(&node.replica, 0))).collect();
         let write_ticks = (1..).zip(write_ticks.iter().copied()).collect();
-        let (writing, duties, ended, actions) = Default::default();
-        Slow { cluster, write_ticks, writing, leaderships, duties, ended, actions, now: 0 }
+        let (writing, duties, actions) = Default::default();
+        Slow { cluster, write_ticks, writing, leaderships, duties, actions, now: 0 }
     }
 
     /// Runs ticks. With `load`, leaders propose in each.
@@ -55,8 +53,7 @@ impl Slow {
     fn of(&self, peer: u64) -> Standing {
         let ms = self.write_ticks[&peer] * 100;
         let (is_connected, pace) = (!self.cluster.cut.contains(&peer), Pace { best_ms: ms, worst_ms: ms });
-        let (has_ended, may_lead) = (self.ended.contains(&peer), !self.duties.contains_key(&peer));
-        Standing { is_connected, has_ended, may_lead, is_preferred: peer == 1, pace }
+        Standing { is_connected, may_lead: !self.duties.contains_key(&peer), is_preferred: peer == 1, pace }
     }
 
     /// Returns whether a write has ended.
@@ -88,34 +85,6 @@ fn equally_slow_disks_need_one_election_and_keep_its_leader() {
         slow.run(1_000, true);
         assert_eq!(slow.serving(), Some((1, 1)), "{size} replicas, {ticks} ticks");
     }
-}
-
-#[test]
-fn a_leader_whose_process_has_ended_is_replaced_before_the_election_timeout() {
-    for (lagging, yielding, heir) in [(2, None, 3), (3, None, 2), (2, Some(2), 3)] {
-        let mut slow = Slow::new(&[0, 0, 0]);
-        slow.run(30, true);
-        slow.cluster.cut.insert(lagging);
-        slow.run(2, true);
-        (slow.cluster.cut, slow.ended) = ([1].into(), vec![1]);
-        slow.duties.extend(yielding.map(|peer| (peer, Duty::Yield)));
-        slow.run(7, false);
-        assert_eq!(slow.cluster.replica(heir).serving_term(), Some(2), "{lagging} lags");
-        assert!(slow.cluster.replica(heir).may_overlap());
-    }
-}
-
-#[test]
-fn a_leader_that_only_seems_to_have_ended_is_soon_left_alone() {
-    let mut slow = Slow::new(&[0, 0, 0]);
-    slow.run(30, true);
-    slow.actions.clear();
-    (slow.ended, slow.leaderships) = (vec![1], slow.leaderships.split_off(&3));
-    for _ in 0..10 {
-        slow.cluster.replica(1).propose("x".into()).unwrap();
-        slow.run(2, false);
-    }
-    assert_eq!((slow.serving(), &slow.actions[..]), (Some((1, 1)), &[(3, Action::Campaigned); 3][..]));
 }
 
 #[test]

@@ -325,7 +325,7 @@ impl Group<JobShard> {
             },
             Request::Own(JobRequest::Quota { call, reply }) => {
                 let now_ms = cx.clock.mono_ms();
-                let _ = reply.send(self.core().may_hold_quota(now_ms).then(|| self.collect(&call, now_ms)).flatten());
+                let _ = reply.send(self.core().sure(now_ms).then(|| self.collect(&call, now_ms)).flatten());
             }
             Request::Own(JobRequest::Heartbeat { call, reply }) => {
                 let HeartbeatCall { session, beats, settled, measured, waits, log_url, work_done } = call;

@@ -27,7 +27,6 @@ pub fn tick<K: Kind>(
         let node = node_of(peer);
         Standing {
             is_connected: node == node_state.node || peers.is_connected(node),
-            has_ended: peers.has_ended(node),
             may_lead: node_state.may_lead(node, shard),
             is_preferred: preferred == Some(node),
             pace: pace(node_state, node, now_ms),

@@ -29,8 +29,6 @@ impl From<String> for Refusal {
 pub(super) enum Failure {
     /// There is no connection.
     Closed,
-    /// The machine is up, but no process listens on the port.
-    NoListener,
     /// The other side has accepted the connection, but does not answer.
     Silent,
     /// The other side is not the right node, for this reason.
@@ -44,10 +42,7 @@ pub(super) enum Failure {
 /// Connects to a node, and waits for its answer to this node's handshake.
 pub(super) async fn connect(own: &PeerConfig, node: u32, at: &str) -> Result<Greeted, Failure> {
     let addresses = in_time(PEER_CONNECT_TIMEOUT, lookup_host(at)).await.ok_or(Failure::Closed)?;
-    let stream = connect_any(addresses.map_err(|_| Failure::Closed)?).await.map_err(|error| match error.kind() {
-        std::io::ErrorKind::ConnectionRefused => Failure::NoListener,
-        _ => Failure::Closed,
-    })?;
+    let stream = connect_any(addresses.map_err(|_| Failure::Closed)?).await.map_err(|_| Failure::Closed)?;
     stream.set_nodelay(true).map_err(|_| Failure::Closed)?;
     let stream = match &own.tls {
         None => MaybeTlsStream::plain(stream),

@@ -37,7 +37,6 @@ pub(super) struct Link {
     /// The socket is full.
     blocked: AtomicBool,
     broken: AtomicBool,
-    has_ended: AtomicBool,
     /// Wakes the connection's task, because there is something to write or the socket is full.
     wake: Notify,
     calls: Mutex<HashMap<u64, Waiting>>,
@@ -86,7 +85,6 @@ impl Link {
             socket: Mutex::default(),
             blocked: AtomicBool::new(false),
             broken: AtomicBool::new(false),
-            has_ended: AtomicBool::new(false),
             wake: Notify::new(),
             calls: Mutex::default(),
             next_call: AtomicU64::new(1),
@@ -99,10 +97,6 @@ impl Link {
 
     pub(super) fn is_connected(&self) -> bool {
         self.queue.lock().open
-    }
-
-    pub(super) fn has_ended(&self) -> bool {
-        self.has_ended.load(Ordering::Relaxed)
     }
 
     #[cfg(test)]
@@ -235,9 +229,7 @@ impl Link {
     /// `Err` has a reason if the other side is not the right node.
     async fn connect(&self) -> Result<(FrameReader<ReadSide>, WriteSide), Option<String>> {
         let at = &self.address;
-        let greeted = handshake::connect(&self.shared.own, self.node, at).await;
-        self.has_ended.store(matches!(greeted, Err(Failure::NoListener)), Ordering::Relaxed);
-        match greeted {
+        match handshake::connect(&self.shared.own, self.node, at).await {
             Ok((handshake, mut reader, writer)) => {
                 self.shared.check(&handshake).await.map_err(|refusal| Some(refusal.reason))?;
                 reader.trust();
@@ -257,7 +249,7 @@ impl Link {
                 self.shared.counts.malformed();
                 Err(Some(format!("{at} sent {reason}")))
             }
-            Err(Failure::Closed | Failure::NoListener) => Err(None),
+            Err(Failure::Closed) => Err(None),
         }
     }
 

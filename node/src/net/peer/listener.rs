@@ -46,7 +46,7 @@ pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
                 }
                 Err(Failure::Silent) => shared.refused("an incoming connection did not identify itself".to_owned()),
                 Err(Failure::Malformed(_)) => shared.counts.malformed(),
-                Err(Failure::Closed | Failure::NoListener) => {}
+                Err(Failure::Closed) => {}
             }
         });
         unidentified.push_back((anonymous, connection));

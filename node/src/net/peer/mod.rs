@@ -243,11 +243,6 @@ impl Peers {
         self.links.load().get(&node).is_some_and(|link| link.is_connected())
     }
 
-    /// Whether the node's machine has refused the last attempt to connect, which shows that the node is not running.
-    pub fn has_ended(&self, node: u32) -> bool {
-        self.links.load().get(&node).is_some_and(|link| link.has_ended())
-    }
-
     pub fn counts(&self) -> PeerCounts {
         self.shared.counts.read()
     }

@@ -46,10 +46,8 @@ impl Group {
             let told =
                 if node == own { Some((times.pace(env.now_ms), true)) } else { env.reports.told.get(&node).copied() };
             let is_connected = told.is_some() && env.net.passes(own, node) && env.net.passes(node, own);
-            // A firewall that rejects connections makes a running node look ended too.
-            let has_ended = !is_connected && (told.is_none() || self.shard.is_multiple_of(2));
             let (pace, may_lead) = told.unwrap_or_default();
-            Standing { is_connected, has_ended, may_lead, is_preferred: preferred == Some(node), pace }
+            Standing { is_connected, may_lead, is_preferred: preferred == Some(node), pace }
         };
         let Some(action) = self.leadership.tick(self.raft.core().replica(), duty, standing, around.mono_ms) else {
             return Ok(());

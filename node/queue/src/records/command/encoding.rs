@@ -247,10 +247,6 @@ pub fn has_results(encoded: &[u8]) -> bool {
     encoded.first() == Some(&RESULTS)
 }
 
-pub fn is_retry(encoded: &[u8]) -> bool {
-    matches!(encoded, [RETRY | REMAKE | RETRY_ALL, ..])
-}
-
 pub fn is_action(encoded: &[u8]) -> bool {
     encoded.first() == Some(&ACT)
 }
