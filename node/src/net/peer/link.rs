@@ -41,6 +41,7 @@ pub(super) struct Link {
     wake: Notify,
     calls: Mutex<HashMap<u64, Waiting>>,
     next_call: AtomicU64,
+    ping_at: Mutex<Instant>,
 }
 
 /// Outgoing frames.
@@ -88,6 +89,7 @@ impl Link {
             wake: Notify::new(),
             calls: Mutex::default(),
             next_call: AtomicU64::new(1),
+            ping_at: Mutex::new(Instant::now()),
         }
     }
 
@@ -122,7 +124,7 @@ impl Link {
         if body.len() > BODY_BYTES_MAX {
             return Err(CallError::TooLarge);
         }
-        let id = self.next_call.fetch_add(1, Ordering::Relaxed);
+        let (id, began) = (self.next_call.fetch_add(1, Ordering::Relaxed), Instant::now());
         let (sender, answer) = oneshot::channel();
         {
             let mut calls = self.calls.lock();
@@ -137,7 +139,11 @@ impl Link {
         tokio::task::yield_now().await;
         self.flush();
         // The sender is dropped when the connection is lost.
-        answer.await.map_err(|_| CallError::Unreachable)
+        let answer = answer.await.map_err(|_| CallError::Unreachable)?;
+        // Both sides have heard each other, as they would after a ping at that time.
+        let mut ping_at = self.ping_at.lock();
+        *ping_at = (began + PEER_PING_INTERVAL).max(*ping_at);
+        Ok(answer)
     }
 
     fn push(&self, item: Item) -> Result<(), CallError> {
@@ -289,12 +295,14 @@ impl Link {
 
     /// Sends pings, and writes what other threads could not.
     async fn send(&self) {
-        let mut ping_at = Instant::now() + PEER_PING_INTERVAL;
+        *self.ping_at.lock() = Instant::now() + PEER_PING_INTERVAL;
         loop {
+            let mut ping_at = *self.ping_at.lock();
             if Instant::now() >= ping_at {
                 // If the queue is full, there is enough traffic already.
                 let _ = self.push(Item::Other(Frame::Ping));
                 ping_at = Instant::now() + PEER_PING_INTERVAL;
+                *self.ping_at.lock() = ping_at;
             }
             self.flush();
             if self.broken.load(Ordering::Acquire) {
