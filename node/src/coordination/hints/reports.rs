@@ -16,8 +16,9 @@ use tokio::time::Instant;
 
 /// Interval at which the node's own figures are read from the system and sent.
 const FIGURES_EVERY: Duration = Duration::from_millis(500);
-/// At rest that interval is at least this long for each other node, ms, because all nodes tell all others.
-const ROUND_MS_PER_NODE: u64 = 75;
+/// From this many other nodes on, that interval is this long for each, ms, because all nodes tell all others.
+const MANY_PEERS: usize = 7;
+const ROUND_MS_PER_NODE: u64 = 150;
 
 /// The inputs of a report: for each shard led here its figures and the last entry applied, the objects, whether this
 /// node drains, and the order of the shares.
@@ -84,8 +85,7 @@ fn due(last: &mut Option<Instant>, every: Duration) -> bool {
 
 /// The interval between reports in a large cluster in which nothing changes, ms. `None`: the cluster is small.
 fn resting_interval_ms(peers: usize) -> Option<u64> {
-    let interval_ms = (ROUND_MS_PER_NODE * peers as u64).min(CYCLE_MS_MAX);
-    (Duration::from_millis(interval_ms) > FIGURES_EVERY).then_some(interval_ms)
+    (peers >= MANY_PEERS).then(|| (ROUND_MS_PER_NODE * peers as u64).min(CYCLE_MS_MAX))
 }
 
 /// A hash of all that other nodes act on: ready jobs, usage, vitals, and the queues for which requests wait.
@@ -202,7 +202,10 @@ impl Reports {
         let (mut hints, mut is_new) = self.current(node_state);
         let is_due = match round(node_state) {
             Some((number, _)) => std::mem::replace(&mut self.round, number) != number,
-            None => due(&mut self.figures_at, FIGURES_EVERY),
+            None => due(
+                &mut self.figures_at,
+                resting_interval_ms(others.len()).map_or(FIGURES_EVERY, Duration::from_millis),
+            ),
         };
         // Leaders must learn at once that a disk is nearly full.
         let disk = (node_state.is_nearly_full(node_state.node), node_state.health.disk().is_outgrown());
