@@ -48,7 +48,7 @@ fn stamp(file: &Metadata) -> Stamp {
 struct Known {
     /// Only of files that can be replaced.
     stamp: Option<Stamp>,
-    /// Of each row group, once the file has been read.
+    /// Of each row group, once the file has been opened.
     bounds: Option<Vec<Bounds>>,
 }
 
@@ -67,6 +67,11 @@ impl Bounds {
             jobs: shards.map(|keys| keys[0].0..=keys[keys.len() - 1].0).collect(),
             ended: times.clone().min().unwrap_or(0)..=times.max().unwrap_or(0),
         }
+    }
+
+    /// What the footer tells. Every node looks at every other's files, but these mostly have the jobs of other shards.
+    fn rough(jobs: RangeInclusive<i64>) -> Bounds {
+        Bounds { jobs: vec![jobs], ended: i64::MIN..=i64::MAX }
     }
 
     fn may_have(&self, sorted: &[Row], ended: &RangeInclusive<i64>) -> bool {
@@ -239,13 +244,12 @@ impl Known {
         found: &mut [bool],
         pace: Pace,
     ) -> io::Result<()> {
-        let wanted: Option<Vec<usize>> =
-            self.bounds.as_ref().map(|all| (0..all.len()).filter(|&group| all[group].may_have(rows, ended)).collect());
-        if wanted.as_ref().is_some_and(Vec::is_empty) {
+        if self.bounds.as_ref().is_some_and(|all| !all.iter().any(|bounds| bounds.may_have(rows, ended))) {
             return Ok(());
         }
-        let (reader, mut bounds) = (Reader::open(path)?, Vec::new());
-        for group in wanted.unwrap_or_else(|| (0..reader.groups()).collect()) {
+        let reader = Reader::open(path)?;
+        let all = self.bounds.get_or_insert_with(|| reader.jobs_of_groups().into_iter().map(Bounds::rough).collect());
+        for (group, bounds) in all.iter_mut().enumerate().filter(|(_, bounds)| bounds.may_have(rows, ended)) {
             let mut keys = reader.keys(group)?;
             keys.sort_unstable();
             let mut next = keys.first().map_or(0, |first| rows.partition_point(|row| row.key() < *first));
@@ -258,10 +262,9 @@ impl Known {
                     next += 1;
                 }
             }
-            bounds.push(Bounds::of(&keys));
+            *bounds = Bounds::of(&keys);
             pace()?;
         }
-        self.bounds.get_or_insert(bounds);
         Ok(())
     }
 }

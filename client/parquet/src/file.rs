@@ -256,6 +256,11 @@ impl Reader {
         self.file.metadata().file_metadata().schema().get_fields().iter().any(|field| field.name() == column::KIND)
     }
 
+    /// The IDs between which the jobs of each row group lie.
+    pub(crate) fn jobs_of_groups(&self) -> Vec<RangeInclusive<i64>> {
+        spans(&self.file, column::JOB)
+    }
+
     pub(crate) fn keys(&self, group: usize) -> io::Result<Vec<Key>> {
         let read = |name| self.values::<Int64Type>(group, name);
         let (jobs, ended, attempts) = (read(column::JOB)?, read(column::ENDED)?, read(column::ATTEMPT)?);
@@ -292,12 +297,17 @@ impl Reader {
 /// The times between which the jobs of each row group have ended. This reads only the file's footer.
 pub(crate) fn ends_of_groups(path: &Path) -> io::Result<Vec<RangeInclusive<i64>>> {
     let file = File::open(path).and_then(|file| decoded(|| SerializedFileReader::new(file))).map_err(at(path))?;
+    Ok(spans(&file, column::ENDED))
+}
+
+/// The least and greatest value of a column in each row group, according to the footer.
+fn spans(file: &SerializedFileReader<File>, name: &str) -> Vec<RangeInclusive<i64>> {
     let span = |group: &RowGroupMetaData| {
-        let ended = group.columns().iter().find(|column| column.column_descr().name() == column::ENDED)?;
-        let Statistics::Int64(times) = ended.statistics()? else { return None };
-        Some(*times.min_opt()?..=*times.max_opt()?)
+        let column = group.columns().iter().find(|column| column.column_descr().name() == name)?;
+        let Statistics::Int64(values) = column.statistics()? else { return None };
+        Some(*values.min_opt()?..=*values.max_opt()?)
     };
-    Ok(file.metadata().row_groups().iter().map(|group| span(group).unwrap_or(i64::MIN..=i64::MAX)).collect())
+    file.metadata().row_groups().iter().map(|group| span(group).unwrap_or(i64::MIN..=i64::MAX)).collect()
 }
 
 /// The decoders of `parquet` panic on some damaged pages.
