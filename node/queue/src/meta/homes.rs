@@ -10,6 +10,7 @@ pub use work::Sample;
 use super::MetaView;
 use crate::base::limits::CLASSES_MAX;
 use moso_proto::homes::{Homes, QUEUE_BITS, Range};
+use moso_proto::object::ShardTable;
 use moso_proto::setting;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,9 @@ const GAP: u32 = 200;
 /// That difference times the number of looks for which it has lasted. Each move disturbs the load for a moment, so a
 /// small difference must last long enough to be more than that.
 const GAP_LOOKS: u32 = 1_400;
+/// While a thread is full, such a difference counts only after this many looks without a move. Before that, it is more
+/// likely to come from the uneven shares of other threads.
+const SETTLED_LOOKS: usize = 10;
 /// A thread that had to give work away for being busier than others gets no even share for this many looks. Its machine
 /// may be slower, or its jobs more expensive.
 const SPARED_LOOKS: u32 = 600;
@@ -90,6 +94,7 @@ impl Planner {
 
 struct Look<'a> {
     homes: &'a Homes,
+    table: &'a ShardTable,
     /// The shards that are homes.
     used: BTreeSet<u16>,
     led: &'a [Led],
@@ -112,6 +117,7 @@ impl<'a> Look<'a> {
         let least = |of: fn(&Led) -> u64| led.iter().filter(|led| !led.lacks_space).map(of).min().unwrap_or(0);
         Look {
             homes,
+            table: view.shards(),
             used: homes.shards_in(Range::ALL),
             led,
             samples: LazyCell::new(Box::new(|| work.estimate())),
@@ -128,19 +134,30 @@ impl<'a> Look<'a> {
     fn plan(mut self) -> Vec<(Range, u16)> {
         let mut homes: Vec<Led> = self.led.iter().filter(|led| self.used.contains(&led.shard)).copied().collect();
         homes.sort_by_key(|home| std::cmp::Reverse(home.busy));
-        let (mut moves, mut hot) = (Vec::new(), Vec::new());
-        for home in &homes {
-            let away = self.vacate(home);
-            hot.extend(self.heat(home).filter(|_| away.is_empty()).map(|heat| (home, heat)));
-            moves.extend(away);
+        let mut moves: Vec<_> = homes.iter().flat_map(|home| self.vacate(home)).collect();
+        if moves.is_empty() {
+            moves = self.balance(&homes);
         }
-        let shared: Vec<_> =
-            hot.iter().filter(|(_, heat)| *heat >= FULL).filter_map(|(home, _)| self.share(home)).collect();
-        if shared.is_empty() {
+        if moves.is_empty() { self.join(&homes).unwrap_or_default() } else { moves }
+    }
+
+    /// Evens out the threads' work, then the nodes' copies of it, and last how busy the threads are.
+    fn balance(&mut self, homes: &[Led]) -> Vec<(Range, u16)> {
+        let hot: Vec<(&Led, u32)> = homes.iter().filter_map(|home| Some((home, self.heat(home)?))).collect();
+        let looks = |(home, _): &(&Led, u32)| &self.history[&home.thread];
+        let is_full = hot.iter().map(looks).any(|looks| looks.iter().take(SETTLED_LOOKS).any(|busy| *busy >= FULL));
+        let is_settled = hot.iter().map(looks).any(|looks| looks.len() >= SETTLED_LOOKS);
+        let mut moves = Vec::new();
+        if is_full {
+            moves.extend(hot.iter().filter_map(|(home, _)| self.share(home)));
+            if moves.is_empty() {
+                moves = self.spread_copies(homes);
+            }
+        }
+        if moves.is_empty() && (is_settled || !is_full) {
             moves.extend(hot.iter().filter_map(|(home, heat)| self.relieve(home, *heat)));
         }
-        moves.extend(shared);
-        if moves.is_empty() { self.join(&homes).unwrap_or_default() } else { moves }
+        moves
     }
 
     /// The reasons to avoid a shard, the most important first.
@@ -216,7 +233,7 @@ impl<'a> Look<'a> {
         &from[..from.partition_point(|(position, _)| *position <= range.last)]
     }
 
-    /// Moves what a full thread has beyond an even share of the work to one of the threads that have least.
+    /// Moves what a hot thread has beyond an even share of the work to one of the threads that have least.
     ///
     /// How busy they are would understate the difference. A full thread cannot show how much it lacks, and the others
     /// are busy with copying its log and forwarding its jobs.
@@ -241,6 +258,34 @@ impl<'a> Look<'a> {
         let moved = if half >= even { (half + even / 4) / even * even } else { half.max(lack).min(own - even) };
         self.chosen.insert(home.thread);
         Some((self.part(home.shard, moved.min(self.work_of(home.shard) / 2))?, to.shard))
+    }
+
+    fn followers(&self, shard: u16) -> &'a [u32] {
+        self.table.replicas.get(usize::from(shard) - 1).and_then(|nodes| nodes.get(1..)).unwrap_or_default()
+    }
+
+    /// Moves homes to other shards of their threads whose followers copy less work. Nodes have equally many replicas,
+    /// but one of them may follow far more of the few shards that are homes.
+    fn spread_copies(&self, homes: &[Led]) -> Vec<(Range, u16)> {
+        let (mut copied, mut moves) = (BTreeMap::<u32, u64>::new(), Vec::new());
+        for &shard in &self.used {
+            self.followers(shard).iter().for_each(|node| *copied.entry(*node).or_default() += self.work_of(shard));
+        }
+        for home in homes {
+            let work = self.work_of(home.shard);
+            self.followers(home.shard).iter().for_each(|node| *copied.entry(*node).or_default() -= work);
+            let crowd = |shard| self.followers(shard).iter().filter_map(|node| copied.get(node)).sum::<u64>();
+            let is_alike = |led: &&Led| {
+                let is_safe = self.followers(led.shard).len() >= self.followers(home.shard).len();
+                led.thread == home.thread && !self.used.contains(&led.shard) && is_safe && self.may_help(home, led)
+            };
+            let best = self.led.iter().filter(is_alike).map(|led| led.shard).min_by_key(|shard| crowd(*shard));
+            let better = best.filter(|best| work > 0 && crowd(*best) + work / 2 < crowd(home.shard));
+            moves.extend(better.iter().flat_map(|to| self.ranges_of(home.shard).map(|range| (range, *to))));
+            let followers = self.followers(better.unwrap_or(home.shard));
+            followers.iter().for_each(|node| *copied.entry(*node).or_default() += work);
+        }
+        moves
     }
 
     /// Gives as much of a hot home's work to another thread as makes both equally busy.

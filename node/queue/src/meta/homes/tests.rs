@@ -19,11 +19,21 @@ struct Cluster {
 
 impl Cluster {
     fn new(nodes: u32, queues: &[&str]) -> Cluster {
+        Cluster::placed(nodes, queues, vec![vec![1]; 24])
+    }
+
+    fn placed(nodes: u32, queues: &[&str], replicas: Vec<Vec<u32>>) -> Cluster {
         let mut meta = MetaMachine::new();
-        let node =
-            Node { api: "a:1".into(), peer: "p:1".into(), http: "h:1".into(), zone: String::new(), drain: false };
-        let table = ShardTable { replicas: vec![vec![1]; 24], ..ShardTable::default() };
-        meta.apply(1, &MetaCommand::found("test".into(), vec![(1, node)], table).encode()).unwrap();
+        let node = |id: u32| Node {
+            api: format!("a:{id}"),
+            peer: format!("p:{id}"),
+            http: format!("h:{id}"),
+            zone: String::new(),
+            drain: false,
+        };
+        let table = ShardTable { replicas, ..ShardTable::default() };
+        meta.apply(1, &MetaCommand::found("test".into(), (1..=6).map(|id| (id, node(id))).collect(), table).encode())
+            .unwrap();
         let led =
             |shard: u16| Led { shard, thread: (u32::from(shard) % nodes, 0), has_idle_cores: true, ..Led::default() };
         let keys = |queue| (0..240).map(move |key| (position(point_of_key(queue, &key.to_string())), 10));
@@ -97,6 +107,18 @@ fn full_threads_get_even_shares_from_few_samples_although_the_others_look_busy()
     (queue.first..=queue.last).for_each(|position| *widths.entry(homes.of(position)).or_default() += 1);
     let even = (queue.last - queue.first) / 12;
     assert!(widths.len() == 12 && widths.values().all(|width| width.abs_diff(even) < even / 8), "{widths:?}");
+}
+
+#[test]
+fn every_node_follows_equally_many_homes() {
+    let mut replicas: Vec<Vec<u32>> = (0..24).map(|shard| (0..3).map(|nth| (shard + nth) % 6 + 1).collect()).collect();
+    (replicas[0][2], replicas[1][1]) = (6, 6);
+    let mut cluster = Cluster::placed(6, &["one"], replicas.clone());
+    cluster.run(30, 5_700);
+    let used = cluster.used();
+    let followed = |node| used.iter().filter(|&&shard| replicas[usize::from(shard) - 1][1..].contains(&node)).count();
+    assert_eq!([1, 2, 3, 4, 5, 6].map(followed), [2; 6], "{used:?}");
+    assert_eq!(cluster.run(100, 5_700), 0);
 }
 
 #[test]
