@@ -260,6 +260,11 @@ impl<'a> Look<'a> {
         Some((self.part(home.shard, moved.min(self.work_of(home.shard) / 2))?, to.shard))
     }
 
+    /// Whether a shard is led by the node to which its leadership returns.
+    fn is_preferred(&self, led: &Led) -> bool {
+        self.table.replicas.get(usize::from(led.shard) - 1).and_then(|nodes| nodes.first()) == Some(&led.thread.0)
+    }
+
     fn followers(&self, shard: u16) -> &'a [u32] {
         self.table.replicas.get(usize::from(shard) - 1).and_then(|nodes| nodes.get(1..)).unwrap_or_default()
     }
@@ -268,6 +273,11 @@ impl<'a> Look<'a> {
     /// but one of them may follow far more of the few shards that are homes.
     fn spread_copies(&self, homes: &[Led]) -> Vec<(Range, u16)> {
         let (mut copied, mut moves) = (BTreeMap::<u32, u64>::new(), Vec::new());
+        // A home whose node has missed the look has lost its samples.
+        if homes.len() < self.used.len() {
+            return moves;
+        }
+        let mean = homes.iter().map(|home| self.work_of(home.shard)).sum::<u64>() / homes.len() as u64;
         for &shard in &self.used {
             self.followers(shard).iter().for_each(|node| *copied.entry(*node).or_default() += self.work_of(shard));
         }
@@ -277,10 +287,12 @@ impl<'a> Look<'a> {
             let crowd = |shard| self.followers(shard).iter().filter_map(|node| copied.get(node)).sum::<u64>();
             let is_alike = |led: &&Led| {
                 let is_safe = self.followers(led.shard).len() >= self.followers(home.shard).len();
-                led.thread == home.thread && !self.used.contains(&led.shard) && is_safe && self.may_help(home, led)
+                let stays = self.is_preferred(home) && self.is_preferred(led) && led.thread == home.thread;
+                stays && is_safe && !self.used.contains(&led.shard) && self.burden(led) <= self.burden(home)
             };
             let best = self.led.iter().filter(is_alike).map(|led| led.shard).min_by_key(|shard| crowd(*shard));
-            let better = best.filter(|best| work > 0 && crowd(*best) + work / 2 < crowd(home.shard));
+            // A small home must not follow the noise of large ones.
+            let better = best.filter(|best| work > 0 && crowd(*best) + work.max(mean) / 2 < crowd(home.shard));
             moves.extend(better.iter().flat_map(|to| self.ranges_of(home.shard).map(|range| (range, *to))));
             let followers = self.followers(better.unwrap_or(home.shard));
             followers.iter().for_each(|node| *copied.entry(*node).or_default() += work);

@@ -34,8 +34,12 @@ impl Cluster {
         let table = ShardTable { replicas, ..ShardTable::default() };
         meta.apply(1, &MetaCommand::found("test".into(), (1..=6).map(|id| (id, node(id))).collect(), table).encode())
             .unwrap();
-        let led =
-            |shard: u16| Led { shard, thread: (u32::from(shard) % nodes, 0), has_idle_cores: true, ..Led::default() };
+        let led = |shard: u16| Led {
+            shard,
+            thread: (u32::from(shard - 1) % nodes + 1, 0),
+            has_idle_cores: true,
+            ..Led::default()
+        };
         let keys = |queue| (0..240).map(move |key| (position(point_of_key(queue, &key.to_string())), 10));
         let samples = queues.iter().copied().flat_map(keys).collect();
         let led = (1..=24).map(led).collect();
@@ -124,7 +128,7 @@ fn every_node_follows_equally_many_homes() {
 #[test]
 fn a_slow_thread_does_not_get_back_what_it_gave_away() {
     let mut cluster = Cluster::new(3, &["one"]);
-    cluster.slow = Some((0, 0));
+    cluster.slow = Some((3, 0));
     cluster.run(60, 2_100);
     assert!(cluster.led.iter().all(|led| (HOT..1_000).contains(&led.busy)), "{:?}", cluster.led);
     assert_eq!(cluster.run(SPARED_LOOKS - 60, 2_100), 0);
@@ -147,7 +151,7 @@ fn busy_homes_do_not_follow_the_noise_of_their_load() {
     let view = MetaView::new(&cluster.meta).unwrap();
     for look in 0..100 {
         let dips = look / 3 % 3;
-        cluster.led.iter_mut().for_each(|led| led.busy = if led.thread.0 == dips { 650 } else { 1_000 });
+        cluster.led.iter_mut().for_each(|led| led.busy = if led.thread.0 == dips + 1 { 650 } else { 1_000 });
         assert_eq!(cluster.planner.look(&view, &cluster.led, cluster.samples.clone()), []);
     }
 }
