@@ -34,6 +34,7 @@ pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for both sides to identify themselves.
 pub const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between pings, which reveal a dead connection. A ping waits as long again for other frames to leave with.
+/// An answered call counts as one.
 pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection that receives nothing for this long, at least two pings, is considered dead.
 pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(5);

@@ -49,6 +49,11 @@ fn limits(meta: &MetaView, usage: &Usage) -> Vec<LimitView> {
     limits.map(view).collect()
 }
 
+pub(super) fn unreached_shards(node_state: &NodeState, peers: &Peers) -> u32 {
+    let reaches = |node: u32| node == node_state.node || peers.is_connected(node);
+    node_state.shards.iter().filter(|slot| !reaches(slot.leader())).count() as u32
+}
+
 impl ClusterInfo {
     pub fn own(&self) -> NodeView {
         let node_state = &self.node_state;
@@ -122,8 +127,7 @@ impl ClusterInfo {
 
     /// The number of shards to whose leader this node cannot forward a heartbeat.
     pub fn unreached_shards(&self) -> u32 {
-        let reaches = |node: u32| node == self.node_state.node || self.peers.is_connected(node);
-        self.node_state.shards.iter().filter(|slot| !reaches(slot.leader())).count() as u32
+        unreached_shards(&self.node_state, &self.peers)
     }
 
     pub fn figures(&self) -> Figures {

@@ -1,5 +1,6 @@
 //! Collects this node's full reports, and sends them to the nodes whose turn it is.
 
+use crate::coordination::info::unreached_shards;
 use crate::model::hint_frame::HintFrame;
 use crate::model::hints::{Figures, NodeHints, ShardHint, ShardStatus, Vitals};
 use crate::net::peer::{PeerCounts, Peers};
@@ -200,16 +201,16 @@ impl Reports {
         node_state.agree_on_time(|node| peers.is_up(node));
         tell_live(node_state, peers, &mut self.live);
         let (mut hints, mut is_new) = self.current(node_state);
+        let interval = resting_interval_ms(others.len()).map(Duration::from_millis);
         let is_due = match round(node_state) {
             Some((number, _)) => std::mem::replace(&mut self.round, number) != number,
-            None => due(
-                &mut self.figures_at,
-                resting_interval_ms(others.len()).map_or(FIGURES_EVERY, Duration::from_millis),
-            ),
+            None => due(&mut self.figures_at, interval.unwrap_or(FIGURES_EVERY)),
         };
         // Leaders must learn at once that a disk is nearly full.
         let disk = (node_state.is_nearly_full(node_state.node), node_state.health.disk().is_outgrown());
+        // A node sends its workers away if it seems to be the only one that cannot reach a shard.
         let is_due = is_due
+            || interval.is_some() && unreached_shards(node_state, peers) != self.vitals.health.unreached_shards
             || disk != (self.vitals.disk_low, self.vitals.health.disk.is_outgrown)
             || hints.draining != node_state.dispatch.updates().known.load().draining;
         if is_due {
@@ -223,7 +224,7 @@ impl Reports {
         is_new |= is_due || before != self.reached;
         // A node that has just connected knows nothing.
         to_all |= (before.connected, before.accepted) != (self.reached.connected, self.reached.accepted);
-        to_all |= is_due && node_state.clock.is_idle();
+        to_all |= is_due && (interval.is_some() || node_state.clock.is_idle());
         to_all |= changes_roles(&node_state.dispatch.updates().known.load(), &hints);
 
         let now_ms = node_state.clock.mono_ms();
