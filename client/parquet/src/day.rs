@@ -248,6 +248,7 @@ impl Known {
             return Ok(());
         }
         let reader = Reader::open(path)?;
+        pace()?;
         let all = self.bounds.get_or_insert_with(|| reader.jobs_of_groups().into_iter().map(Bounds::rough).collect());
         for (group, bounds) in all.iter_mut().enumerate().filter(|(_, bounds)| bounds.may_have(rows, ended)) {
             let mut keys = reader.keys(group)?;
