@@ -56,5 +56,7 @@ pub const META_CODE: &str = "moso-code";
 pub const META_RETRY_AFTER: &str = "moso-retry-after-ms";
 /// Metadata key of the address of the shard's leader.
 pub const META_LEADER: &str = "moso-leader";
+/// Metadata key of the epoch of the homes, in the reply to a submission.
+pub const META_HOMES_EPOCH: &str = "moso-homes-epoch";
 /// Metadata key with which a worker names the lease for which it reads, as `JOB.ATTEMPT`.
 pub const META_LEASE: &str = "moso-lease";

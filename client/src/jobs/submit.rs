@@ -217,7 +217,9 @@ impl Client {
         if bytes > SUBMISSION_SHARED_BYTES_MAX || request.plan.is_some() || request.steps.is_some() {
             let submit = |node, mut call: Request<SubmitRequest>| async move {
                 call.get_mut().submission_id = begin(call.get_ref());
-                jobs(&node).submit(call).await.inspect_err(|status| self.submission_failed(id, status))
+                let reply =
+                    jobs(&node).submit(call).await.inspect(|reply| self.submissions().note_epoch(reply.metadata()));
+                reply.inspect_err(|status| self.submission_failed(id, status))
             };
             return Box::pin(self.call(shard, request.clone(), submit)).await;
         }

@@ -37,6 +37,12 @@ impl Submissions {
         self.homes_epoch.load(Relaxed)
     }
 
+    /// Takes the epoch from the reply to a submission that had a call of its own.
+    pub fn note_epoch(&self, reply: &tonic::metadata::MetadataMap) {
+        let epoch = reply.get(moso_proto::META_HOMES_EPOCH).and_then(|epoch| epoch.to_str().ok()?.parse().ok());
+        epoch.into_iter().for_each(|epoch| self.homes_epoch.store(epoch, Relaxed));
+    }
+
     /// Submits about `bytes` bytes to a node. The status is the same as from a call.
     pub async fn submit(
         &self,

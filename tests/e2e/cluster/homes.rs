@@ -217,3 +217,20 @@ async fn a_home_leaves_a_large_backlog_and_a_client_needs_only_one_node() {
         assert_eq!(cluster.ended_task(task).await.state, "done");
     }
 }
+
+#[tokio::test]
+async fn a_client_with_only_large_submissions_follows_its_home() {
+    let cluster = prepare(Cluster::start().await).await;
+    let client = Client::connect(cluster.nodes.addrs()).await.unwrap();
+    let submit = async || client.submit(Submission::new(task(QUEUE)).job(vec![0; 20_000])).await.unwrap().task_id;
+    assert_eq!(shard_of(submit().await), 1);
+    cluster.set_homes(QUEUE, &[2]).await;
+    // A client also asks for the homes twice a minute, which would take three times as many submissions.
+    for _ in 0..100 {
+        if shard_of(submit().await) == 2 {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    panic!("the client still submits to the old home");
+}

@@ -15,7 +15,9 @@ use tonic::{Request, Response, Status, Streaming};
 impl Jobs for JobsApi {
     async fn submit(&self, request: Request<v1::SubmitRequest>) -> Result<Response<v1::SubmitReply>, Status> {
         let who = caller(&request)?;
-        self.answer(self.submit_request(&who, request.into_inner()).await)
+        let mut reply = self.answer(self.submit_request(&who, request.into_inner()).await)?;
+        reply.metadata_mut().insert(moso_proto::META_HOMES_EPOCH, self.meta().homes().epoch.into());
+        Ok(reply)
     }
 
     async fn extend(&self, request: Request<v1::ExtendRequest>) -> Result<Response<v1::SubmitReply>, Status> {
