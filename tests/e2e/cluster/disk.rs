@@ -161,16 +161,16 @@ impl Mount {
         Mount(at.to_owned())
     }
 
-    /// Uses up the free space.
-    fn fill(&self, name: &str) {
-        let mut file = fs::File::create(self.0.join(name)).unwrap();
+    /// Uses up the space that is free now.
+    fn fill(&self) {
+        let mut file = fs::File::options().create(true).append(true).open(self.0.join("ballast")).unwrap();
         for block in [1 << 20, 4_096] {
             while file.write_all(&vec![1; block]).is_ok() {}
         }
     }
 
-    fn remove(&self, name: &str) {
-        fs::remove_file(self.0.join(name)).unwrap();
+    fn free(&self) {
+        fs::remove_file(self.0.join("ballast")).unwrap();
     }
 }
 
@@ -196,10 +196,13 @@ async fn a_full_disk_stops_nobody_and_comes_back() {
     load.progress(JOBS).await;
     let reserve = mount.0.join("RESERVE");
     assert!(fs::metadata(&reserve).unwrap().len() == 16 << 20);
-    mount.fill("ballast");
-    until("the reserve is deleted", async || !reserve.exists()).await;
-    // Use up what the reserve has freed.
-    mount.fill("more");
+    // The node frees space by itself, first the reserve and then its log, so one filling does not last.
+    until("node 2 takes no entries", async || {
+        mount.fill();
+        cluster.client.status().await.unwrap().of(2).disk.exhausted_s.is_some()
+    })
+    .await;
+    assert!(!reserve.exists());
     node_2(&cluster, "node 2 leads nothing", |node| node.disk_low && node.leaders == 0).await;
     load.progress(JOBS).await;
     // No shard is closed to submissions.
@@ -212,16 +215,17 @@ async fn a_full_disk_stops_nobody_and_comes_back() {
         taken == 30
     })
     .await;
-    let is_exhausted =
-        async |cluster: &Cluster| cluster.client.status().await.unwrap().of(2).disk.exhausted_s.is_some();
-    until("node 2 takes no entries", async || is_exhausted(&cluster).await).await;
-    safe_to_stop(&cluster, "3").await.refused(&["shard", "the one on node 2"]);
+    let refusal = common::eventually("node 3 must not stop", async || {
+        mount.fill();
+        Some(safe_to_stop(&cluster, "3").await).filter(|run| run.code != Some(0))
+    });
+    refusal.await.refused(&["shard", "the one on node 2"]);
     cluster.nodes.check().unwrap();
     cluster.nodes.kill(2).unwrap();
-    mount.fill("rest");
+    mount.fill();
     cluster.nodes.start_node(2).unwrap();
     until("node 2 starts without free space", async || cluster.nodes.view(2).await.is_some()).await;
-    ["ballast", "more", "rest"].iter().for_each(|name| mount.remove(name));
+    mount.free();
     load.progress(JOBS).await;
     load.settle(&cluster).await;
     node_2(&cluster, "node 2 has recovered", |node| !node.disk_low && node.leaders == 2 && reserve.exists()).await;

@@ -180,11 +180,14 @@ impl Disk {
         self.is_outgrown.store(after != Level::Enough && budget.is_outgrown(), Ordering::Relaxed);
         self.has_room_for_outputs.store(budget.room(Draw::Output) > 0, Ordering::Relaxed);
         self.has_shortages.store(!self.ledger.shortages().is_empty(), Ordering::Relaxed);
+        // Several threads check, and the time must belong to the level that was set last.
+        let mut exhausted_at = self.exhausted_at.lock();
         // If a write found the disk full in the meantime, that takes precedence.
         if before == after || self.level.compare_exchange(before, after).is_err() {
             return;
         }
-        *self.exhausted_at.lock() = (after == Level::Exhausted).then(Instant::now);
+        *exhausted_at = (after == Level::Exhausted).then(Instant::now);
+        drop(exhausted_at);
         let (free_mib, needed_mib, folder) =
             (budget.free >> 20, budget.floor(Draw::Submission) >> 20, self.folder.display());
         self.take_back_reserve();
