@@ -182,8 +182,8 @@ class Worker(Generic[_J]):
     def __init__(self: Worker[Job], client: Client, body_type: str, settings: str) -> None: ...
     @staticmethod
     def typed(client: Client, queue: str, kinds: list[str], settings: str) -> Worker[TypedJob]: ...
-    def ready(self) -> Request[None]:
-        """Ends when there is something to `take`."""
+    def fileno(self) -> int:
+        """A socket that is readable while there is something to `take`."""
     def take(self) -> tuple[list[_J], list[tuple[int, int]], dict[str, int] | None]:
         """The jobs to start, the jobs and attempts to stop, and the report. Raises the error that ended the worker."""
     def stop(self, at_once: bool) -> None: ...

@@ -7,6 +7,7 @@ import contextlib
 import contextvars
 import inspect
 import queue
+import selectors
 import signal
 import threading
 import traceback
@@ -17,6 +18,8 @@ from . import _native
 from .waiting import log
 
 J = TypeVar("J")
+# In seconds. A signal usually wakes the main thread at once, but not if another thread receives it.
+SIGNALS_EVERY = 0.2
 
 
 def encodable(text: str) -> str:
@@ -98,15 +101,16 @@ class ThreadedWorker(abc.ABC, Generic[J]):
         Returns the numbers of jobs that have finished and failed. Raises `moso.Error` if a job ignores `must_stop` for
         longer than `stop_timeout`. The program should then exit, because nothing else stops that job's thread.
         """
-        with self._session() as (running, threads), self._handling_signals():
+        with self._session() as (running, threads), self._handling_signals(), selectors.DefaultSelector() as selector:
             try:
+                selector.register(running, selectors.EVENT_READ)
                 while True:
                     started, _, report = running.take()
                     for leased in started:
                         self._start(leased, threads)
                     if report:
                         return report
-                    running.ready().wait()
+                    selector.select(SIGNALS_EVERY)
             finally:
                 running.confirm_can_exit()
 

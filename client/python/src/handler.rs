@@ -7,6 +7,7 @@ use crate::queue::Json;
 use crate::request::Request;
 use crate::runtime::within;
 use crate::trace::TraceContext;
+use crate::worker::{Event, Leased};
 use moso_client::JobError;
 use pyo3::prelude::*;
 use serde_json::value::RawValue;
@@ -15,14 +16,14 @@ use tokio::sync::mpsc;
 
 type Answer = Result<Box<RawValue>, JobError>;
 
-pub async fn handle(payload: Json, context: moso_client::Context, events: Arc<Events<impl From<TypedJob>>>) -> Answer {
+pub async fn handle(payload: Json, context: moso_client::Context, events: Arc<Events<Event>>) -> Answer {
     let (answer, mut answers) = mpsc::channel(1);
-    events.add(|batch| batch.started.push(TypedJob { payload, context: context.clone(), answer }.into()));
+    events.add(Event::Started(Leased::Typed(TypedJob { payload, context: context.clone(), answer })));
     let answer = tokio::select! {
         biased;
         answer = answers.recv() => answer,
         () = context.cancelled() => {
-            events.add(|batch| batch.stopped.push((context.job_id(), context.attempt())));
+            events.add(Event::Stopped(context.job_id(), context.attempt()));
             // The job keeps its slot and its lease until a thread has returned, or a coroutine has cleaned up.
             answers.recv().await
         }

@@ -4,14 +4,13 @@
 //! through a socket, and the task that awaits a request converts its result.
 
 use crate::error::{Result, bug};
+use crate::events::Events;
 use crate::runtime::{self, Local, Running};
 use futures::future::BoxFuture;
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
-use std::io::{Read as _, Write as _};
-use std::os::fd::{AsRawFd as _, RawFd};
-use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::os::fd::RawFd;
+use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::oneshot;
 
 /// A result that is ready to become a Python object.
@@ -91,54 +90,30 @@ impl Request {
 }
 
 /// Posts a request's key when it is dropped, so that a panic wakes the caller too.
-struct Notice(Arc<Ended>, u64);
+struct Notice(Arc<Events<u64>>, u64);
 
 impl Drop for Notice {
     fn drop(&mut self) {
-        let mut keys = self.0.keys();
-        keys.push(self.1);
-        if keys.len() == 1 {
-            // This cannot fail, because the socket is empty and its other end lives as long as this one.
-            let _ = (&self.0.writer).write_all(&[0]);
-        }
-    }
-}
-
-/// The socket holds one byte while there are keys, and none otherwise.
-struct Ended {
-    keys: Mutex<Vec<u64>>,
-    reader: UnixStream,
-    writer: UnixStream,
-}
-
-impl Ended {
-    fn keys(&self) -> MutexGuard<'_, Vec<u64>> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.add(self.1);
     }
 }
 
 /// Tells one event loop which of its requests have ended.
 #[pyclass(frozen, module = "moso._native")]
-pub struct Inbox(Arc<Ended>);
+pub struct Inbox(Arc<Events<u64>>);
 
 #[pymethods]
 impl Inbox {
     #[new]
     fn new() -> PyResult<Self> {
-        let (reader, writer) = UnixStream::pair()?;
-        reader.set_nonblocking(true)?;
-        Ok(Inbox(Arc::new(Ended { keys: Mutex::default(), reader, writer })))
+        Ok(Inbox(Arc::new(Events::new()?)))
     }
 
     fn fileno(&self) -> RawFd {
-        self.0.reader.as_raw_fd()
+        self.0.fileno()
     }
 
     fn take(&self) -> PyResult<Vec<u64>> {
-        let mut keys = self.0.keys();
-        if !keys.is_empty() {
-            (&self.0.reader).read_exact(&mut [0])?;
-        }
-        Ok(std::mem::take(&mut *keys))
+        Ok(self.0.take()?)
     }
 }

@@ -2,10 +2,9 @@
 
 use crate::client::Client;
 use crate::error::{Failure, Result};
-use crate::events::{Events, Report};
+use crate::events::Events;
 use crate::handler::{self, TypedJob};
 use crate::options::{mebibytes, optional_duration};
-use crate::request::Request;
 use crate::runtime::{self, Local, Running};
 use moso_client::v1::{LeaseRequest, Resources};
 use moso_client::{JobOutcome, TypedWorker, WorkerHandle, WorkerReport};
@@ -15,6 +14,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use serde::Deserialize;
 use std::io::Write as _;
+use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -36,10 +36,20 @@ pub enum Leased {
     Typed(TypedJob),
 }
 
-impl From<TypedJob> for Leased {
-    fn from(job: TypedJob) -> Self {
-        Leased::Typed(job)
-    }
+/// The numbers of jobs that a worker has run. It becomes a dictionary.
+#[derive(IntoPyObject)]
+pub struct Report {
+    finished: u64,
+    failed: u64,
+}
+
+/// The worker's slots limit how many of these wait for Python.
+#[expect(clippy::large_enum_variant, reason = "nearly every event is a start")]
+pub enum Event {
+    Started(Leased),
+    /// A job and its attempt.
+    Stopped(u64, u32),
+    Ended(moso_client::Result<Report>),
 }
 
 #[pyclass(frozen, module = "moso._native")]
@@ -75,9 +85,9 @@ impl Job {
     }
 }
 
-async fn run(client: moso_client::Client, job: moso_client::Job, events: Arc<Events<Leased>>) -> JobOutcome {
+async fn run(client: moso_client::Client, job: moso_client::Job, events: Arc<Events<Event>>) -> JobOutcome {
     let (answer, answered) = oneshot::channel();
-    events.add(|batch| batch.started.push(Leased::Plain(Job { job: job.clone(), answer: Some(answer).into() })));
+    events.add(Event::Started(Leased::Plain(Job { job: job.clone(), answer: Some(answer).into() })));
     let Ok((value, error)) = answered.await else { return JobOutcome::released() };
     // A function that returns early because it must stop has not done its work.
     if job.stop().is_some() {
@@ -145,7 +155,7 @@ impl Settings {
 
 struct Work {
     handle: WorkerHandle,
-    events: Arc<Events<Leased>>,
+    events: Arc<Events<Event>>,
     can_exit: Arc<AtomicBool>,
     _running: Running,
 }
@@ -167,7 +177,7 @@ impl Worker {
     fn start(
         py: Python<'_>,
         handle: WorkerHandle,
-        events: Arc<Events<Leased>>,
+        events: Arc<Events<Event>>,
         run: impl Future<Output = moso_client::Result<WorkerReport>> + Send + 'static,
     ) -> PyResult<Self> {
         let can_exit = Arc::<AtomicBool>::default();
@@ -177,7 +187,7 @@ impl Worker {
             if let Err(error @ moso_client::Error::Stuck { .. }) = &report {
                 tokio::spawn(exit_unless(own_can_exit, error.clone()));
             }
-            own_events.add(|batch| batch.end = Some(report));
+            own_events.add(Event::Ended(report));
         })?;
         Ok(Worker(Local::new(Work { handle, events, can_exit, _running: running })))
     }
@@ -187,7 +197,7 @@ impl Worker {
 impl Worker {
     #[new]
     fn new(py: Python<'_>, client: &Client, body_type: String, settings: &str) -> PyResult<Self> {
-        let (client, events) = (client.get(py)?, Arc::<Events<Leased>>::default());
+        let (client, events) = (client.get(py)?, Arc::new(Events::new()?));
         let worker = Settings::read(settings, vec![body_type])?(moso_client::Worker::new(&client));
         Worker::start(
             py,
@@ -199,7 +209,7 @@ impl Worker {
 
     #[staticmethod]
     fn typed(py: Python<'_>, client: &Client, queue: String, kinds: Vec<String>, settings: &str) -> PyResult<Self> {
-        let events = Arc::<Events<Leased>>::default();
+        let events = Arc::new(Events::new()?);
         let add = |worker: TypedWorker, kind: &String| {
             let events = events.clone();
             worker.handle_as(kind, move |payload, context| handler::handle(payload, context, events.clone()))
@@ -209,17 +219,20 @@ impl Worker {
         Worker::start(py, worker.shutdown_handle(), events, worker.run())
     }
 
-    fn ready(&self) -> PyResult<Request> {
-        let events = self.0.get()?.events.clone();
-        Ok(Request::unit(async move {
-            events.ready().await;
-            Ok(())
-        }))
+    fn fileno(&self) -> PyResult<RawFd> {
+        Ok(self.0.get()?.events.fileno())
     }
 
     fn take(&self) -> PyResult<Taken> {
-        let batch = self.0.get()?.events.take();
-        Ok((batch.started, batch.stopped, batch.end.transpose().map_err(Failure::from)?))
+        let (mut started, mut stopped, mut report) = Taken::default();
+        for event in self.0.get()?.events.take()? {
+            match event {
+                Event::Started(job) => started.push(job),
+                Event::Stopped(id, attempt) => stopped.push((id, attempt)),
+                Event::Ended(end) => report = Some(end.map_err(Failure::from)?),
+            }
+        }
+        Ok((started, stopped, report))
     }
 
     fn stop(&self, at_once: bool) -> PyResult<()> {

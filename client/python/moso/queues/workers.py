@@ -111,8 +111,8 @@ class QueueWorker(ThreadedWorker[_native.TypedJob]):
     ) -> dict[str, int]:
         import asyncio
 
-        from .loops import complete
-
+        loop = asyncio.get_running_loop()
+        ended: asyncio.Future[dict[str, int]] = loop.create_future()
         tasks: dict[tuple[int, int], asyncio.Task[None]] = {}
         already_cancelled: set[asyncio.Task[None]] = set()
         cancellation = None
@@ -121,8 +121,8 @@ class QueueWorker(ThreadedWorker[_native.TypedJob]):
             del tasks[key]
             attempt.report()
 
-        try:
-            while True:
+        def dispatch() -> None:
+            try:
                 started, stopped, report = running.take()
                 for leased in started:
                     attempt = self._attempt(leased, threads)
@@ -130,15 +130,23 @@ class QueueWorker(ThreadedWorker[_native.TypedJob]):
                         threads.submit(attempt.run)
                         continue
                     key = attempt.context.job_id, attempt.context.attempt
-                    tasks[key] = asyncio.create_task(attempt.run_async(lambda: self._stops), name=f"moso job {key[0]}")
+                    tasks[key] = loop.create_task(attempt.run_async(lambda: self._stops), name=f"moso job {key[0]}")
                     tasks[key].add_done_callback(functools.partial(end, key, attempt))
                 for task in map(tasks.get, stopped):
                     if task and task not in already_cancelled:
                         task.cancel()
                 if report:
-                    break
+                    ended.set_result(report)
+            except BaseException as error:  # noqa: BLE001 - the worker raises it.
+                loop.remove_reader(running.fileno())
+                ended.set_exception(error)
+
+        try:
+            # A callback starts a job one turn of the loop sooner than a task that it would have to wake.
+            loop.add_reader(running.fileno(), dispatch)
+            while not ended.done():
                 try:
-                    await complete(running.ready())
+                    await asyncio.wait([ended])
                 except asyncio.CancelledError as error:
                     if not waits_if_cancelled:
                         raise
@@ -150,12 +158,14 @@ class QueueWorker(ThreadedWorker[_native.TypedJob]):
                     already_cancelled.update(task for task in tasks.values() if getattr(task, "cancelling", int)())
                     self.stop(at_once=True)
         finally:
+            loop.remove_reader(running.fileno())
             for task in tasks.values():
                 task.cancel()
             if tasks:
                 asyncio.gather(*tasks.values(), return_exceptions=True).add_done_callback(lambda _: running.confirm_can_exit())
             else:
                 running.confirm_can_exit()
+        report = ended.result()
         if cancellation:
             raise cancellation
         return report
