@@ -42,6 +42,8 @@ def test_json_arrives_unchanged_and_other_kinds_stay_queued(queue: Queue) -> Non
         assert jobs.enqueue("pad", 70_000).output() == "x" * 70_000
         for payload in [None, 0, {"é": [2**100, 0.1, True]}, "x" * 5000]:
             assert jobs.job("echo", jobs.enqueue("echo", payload).id).output() == payload
+        [spaced] = moso.submit_jobs([" [2]\n"], body_type="echo", queue=queue.name).jobs()
+        assert jobs.job("echo", spaced["id"]).output() == [2]
         job = jobs.enqueue("echo", [1])
         job.output()
         assert queue.cluster.run("job", job.id)["typed"] == {"kind": "echo", "payload": None, "value": "[1]"}

@@ -20,6 +20,9 @@ from . import tracing
 from .context import Context
 from .options import duration, to_json
 
+# A payload arrives as one valid JSON value without space around it, so the further checks of `json.loads` would be wasted.
+_decode = json.JSONDecoder().raw_decode
+
 
 class Layers:
     """The middleware and the handler of one kind, from the outside in. The async ones come first, and run in the loop."""
@@ -46,7 +49,7 @@ class Attempt:
         try:
             if not self.context.must_stop:
                 with tracing.enter(self.context):
-                    self._finish(self._call(0, json.loads(self._leased.payload()), self.context))
+                    self._finish(self._call(0, _decode(self._leased.payload())[0], self.context))
         except BaseException as error:
             self._fail(error)
         self.report()
@@ -57,7 +60,7 @@ class Attempt:
 
         try:
             with tracing.enter(self.context):
-                self._finish(await self._call(0, json.loads(self._leased.payload()), self.context))
+                self._finish(await self._call(0, _decode(self._leased.payload())[0], self.context))
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except asyncio.CancelledError as error:
@@ -109,7 +112,7 @@ class Attempt:
                 f"the output of `{self.context.kind}` is a coroutine: await it, in a function that is defined with `async def`"
             )
         try:
-            self._answer = functools.partial(self._leased.finish, to_json(output).encode())
+            self._answer = functools.partial(self._leased.finish, b"null" if output is None else to_json(output).encode())
         except (TypeError, ValueError) as error:
             raise PermanentError(f"cannot encode the output of `{self.context.kind}` as JSON: {error}") from error
 
