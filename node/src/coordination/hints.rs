@@ -13,7 +13,7 @@ use crate::shared_state::metadata::Metadata;
 use crate::shared_state::rejections::Rejections;
 use moso_base::process::slowdown;
 use moso_queue::dispatch::hints::QueueHint;
-use moso_queue::dispatch::spread::{Announcer, REPORT_INTERVAL_MS, Source, is_targeted};
+use moso_queue::dispatch::spread::{Announcer, Damper, REPORT_INTERVAL_MS, Source, is_targeted};
 use reports::{Reports, round};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -131,10 +131,14 @@ fn announce(node_state: &NodeState, peers: &Peers, others: &[u32], announcer: &m
 /// Sends hints until the node stops.
 pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() -> Figures) {
     let (mut all_at, mut reports) = (Instant::now(), Reports::new(node_state.node));
-    let mut announcer: Option<Announcer> = None;
+    let (mut announcer, mut damper) = (None::<Announcer>, Damper::default());
     loop {
         let (now, now_ms, changed) = (Instant::now(), node_state.clock.mono_ms(), node_state.dispatch.updates().take());
         let others: Vec<u32> = node_state.hints().keys().copied().collect();
+        let is_awaited =
+            |queue| others.iter().any(|&node| node_state.dispatch.offers().waiting_at(node, queue) > Some(0));
+        let asked_ms = node_state.dispatch.updates().asked_ms();
+        let changed = changed.map(|changed| damper.pass(changed, asked_ms, is_awaited, now_ms));
         let mut to_all = changed.is_none();
         if is_targeted(others.len()) != announcer.is_some() {
             // The cluster's size has changed. After a report to all nodes, it is clear what each one knows.
@@ -165,7 +169,7 @@ pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() 
         if let Some(announcer) = &mut announcer {
             announce(&node_state, &peers, &others, announcer);
         }
-        let due_ms = announcer.as_ref().and_then(Announcer::due_ms);
+        let due_ms = announcer.as_ref().and_then(Announcer::due_ms).into_iter().chain(damper.due_ms()).min();
         let wake_at = due_ms.map_or(all_at, |ms| all_at.min(now + Duration::from_millis(ms.saturating_sub(now_ms))));
         let _ = tokio::time::timeout_at(wake_at, node_state.dispatch.updates().come()).await;
         if now.elapsed() < SPACING {

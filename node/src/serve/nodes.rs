@@ -126,6 +126,7 @@ impl Calls {
         match kind {
             lease::KIND => {
                 let ((query, parts), facts) = (lease::decode_parts(&body)?, self.local.node_state.facts());
+                self.local.node_state.dispatch.updates().note_asked(facts.mono_ms);
                 let asked =
                     parts.into_iter().map(|part| self.local.lease(part.shard, part.into_query(&query), &facts, true));
                 let has_jobs = |answer: &lease::Answer| answer.as_ref().is_ok_and(|(leases, _)| !leases.is_empty());

@@ -25,6 +25,8 @@ pub struct Updates {
     told: Notify,
     /// Queues whose work was not reported to the other nodes, because a request here was woken for it.
     kept: SkipSet<u32>,
+    /// When another node last asked for a lease, monotonic ms; 0: never.
+    asked_ms: AtomicU64,
     /// The latest hints of this node. In a large cluster, some nodes may not have received them yet.
     pub known: NodeReport,
 }
@@ -36,6 +38,7 @@ impl Default for Updates {
             all: AtomicBool::new(false),
             told: Notify::new(),
             kept: SkipSet::new(),
+            asked_ms: AtomicU64::new(0),
             known: NodeReport::default(),
         }
     }
@@ -65,6 +68,15 @@ impl Updates {
     /// Whether the other nodes may not know of a queue's work. Clears the note.
     pub fn take_kept(&self, queue: u32) -> bool {
         self.kept.remove(&queue).is_some()
+    }
+
+    /// Notes that another node has asked for a lease, and so depends on this node's hints.
+    pub fn note_asked(&self, now_ms: u64) {
+        self.asked_ms.store(now_ms, Ordering::Relaxed);
+    }
+
+    pub fn asked_ms(&self) -> Option<u64> {
+        Some(self.asked_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0)
     }
 
     /// Requests a full report, because much has changed.

@@ -5,11 +5,13 @@
 //! most likely to take it. In a small cluster, every hint goes to every peer.
 
 mod announcer;
+mod damper;
 mod repeats;
 #[cfg(test)]
 mod tests;
 
 pub use announcer::{Announcer, Source};
+pub use damper::Damper;
 pub use repeats::Repeats;
 
 /// Interval between a node's full reports, ms.
