@@ -258,8 +258,8 @@ pub fn run(mut args: Args) -> Result<()> {
     let runtime = runtime.context("cannot start the async runtime")?;
     let result = runtime.block_on(run_async(args));
     if matches!(result.as_ref().err().and_then(crate::error::cluster_error), Some(moso_client::Error::Stuck { .. })) {
-        // Dropping the runtime would wait for the thread that is stuck.
-        runtime.shutdown_background();
+        // Dropping the runtime would wait for the thread that is stuck, and the process is about to exit.
+        std::mem::forget(runtime);
     }
     result
 }

@@ -4,7 +4,7 @@
 //! returns would therefore keep a `#[tokio::main]` program from exiting.
 
 use std::io;
-use std::sync::OnceLock;
+use std::sync::{OnceLock, mpsc};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
 
@@ -34,7 +34,12 @@ impl Threads {
 impl Drop for Threads {
     fn drop(&mut self) {
         if let Some(Ok(runtime)) = self.0.take() {
-            runtime.shutdown_background();
+            // `shutdown_background` would detach the threads while they exit, which can crash the process (glibc bug
+            // 19951). So another thread waits for them, and is itself detached before it can exit.
+            let (send, receive) = mpsc::channel();
+            drop(std::thread::Builder::new().spawn(move || drop(receive.recv())));
+            // If it could not start, they end once they have been idle for a while.
+            std::mem::forget(send.send(runtime));
         }
     }
 }
