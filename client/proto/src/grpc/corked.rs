@@ -15,6 +15,8 @@ use tonic::transport::server::Connected;
 
 /// Maximum wait of a flush for a task that blocks its thread. Long, because the timer costs a wake-up.
 const WAIT_MAX: Duration = Duration::from_millis(250);
+/// Room for the usual small frames. The allocator has no cache for large buffers, so these are only made when needed.
+const FIRST_BYTES: usize = 4 << 10;
 
 /// Puts off a flush until the other tasks that are ready have run, because they may have frames too. Then the task is
 /// woken, so the owner must flush or read whenever it is polled, as `h2` does.
@@ -108,7 +110,7 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Corked<IO> {
             return Pin::new(&mut self.io).poll_write_vectored(context, parts);
         }
         if self.waiting.is_empty() {
-            self.waiting = BytesMut::with_capacity(self.bytes_max);
+            self.waiting = BytesMut::with_capacity(self.bytes_max.min(FIRST_BYTES.max(2 * bytes)));
         }
         parts.iter().for_each(|part| self.waiting.extend_from_slice(part));
         Poll::Ready(Ok(bytes))
