@@ -51,7 +51,8 @@ pub struct Turn {
     /// whose answer was lost then return to their queues at once, rather than when they expire. Worth doing while
     /// [`settles`](Session::settles) is true.
     pub complete: bool,
-    /// Asks for jobs, and replaces an open request. If `request_id` is 0, the session numbers the request.
+    /// Asks for jobs, and replaces an open request. If `request_id` is 0, the session numbers the request. With
+    /// `same_offer`, the session states the last offer again if it has moved to another stream.
     pub lease: Option<LeaseRequest>,
 }
 
@@ -103,6 +104,9 @@ pub struct Session {
     settled_request: u64,
     /// Complete heartbeats that all shards must still process.
     settle_rounds: u32,
+    /// The last request that stated an offer, and whether the current stream has carried it.
+    offer: LeaseRequest,
+    is_offer_stated: bool,
     /// The lease request without an answer.
     open_lease: Option<LeaseRequest>,
     /// The latest lease requests, and when each was sent.
@@ -150,6 +154,8 @@ impl Client {
             heartbeat_seq: 0,
             settled_request: 0,
             settle_rounds: 0,
+            offer: LeaseRequest::default(),
+            is_offer_stated: false,
             open_lease: None,
             request_times: VecDeque::new(),
             replied_at: None,
@@ -214,7 +220,7 @@ impl Session {
     ///
     /// # Errors
     /// [`Error::Disconnected`]: the turn is kept, and [`reconnect`](Self::reconnect) sends it, except for the
-    /// heartbeat. [`Error::Unavailable`] and [`Error::Refused`] with [`Code::TooLarge`]: nothing was sent.
+    /// heartbeat. [`Error::Unavailable`] and [`Error::Refused`]: nothing was sent.
     pub async fn turn(&mut self, turn: Turn) -> Result<()> {
         let frames = self.frames_of(turn)?;
         self.send(frames).await
@@ -358,6 +364,7 @@ impl Session {
     /// all results, so that there is nothing to repeat or settle.
     pub(crate) async fn move_to(&mut self, wire: Wire) -> Result<()> {
         std::mem::replace(&mut self.wire, wire).leave();
+        self.is_offer_stated = false;
         // The new stream reuses the numbers of queries.
         self.output_answers.clear();
         let first = WorkerFrame { hello: Some(self.hello()), ..WorkerFrame::default() };
@@ -366,7 +373,7 @@ impl Session {
 
     /// Continues on a new stream.
     pub(crate) async fn attach(&mut self, wire: Wire) -> Result<()> {
-        self.wire = wire;
+        (self.wire, self.is_offer_stated) = (wire, false);
         // The new stream reuses the numbers of queries.
         self.output_answers.clear();
         self.again.clear();
@@ -409,6 +416,16 @@ impl Session {
                 message: format!("too many results are waiting to be acknowledged ({limits})"),
                 retry_after: None,
             });
+        }
+        if let Some(request) = turn.lease.as_ref().filter(|request| request.same_offer) {
+            let &LeaseRequest { request_id, max_jobs, wait_ms, .. } = request;
+            let (endings, same_offer) = (request.endings.clone(), true);
+            let bare = LeaseRequest { request_id, max_jobs, wait_ms, endings, same_offer, ..LeaseRequest::default() };
+            if self.offer.max_jobs == 0 || *request != bare {
+                return Err(Error::invalid(
+                    "same_offer needs an earlier lease request, and allows only request_id, max_jobs, wait_ms and endings",
+                ));
+            }
         }
         // 8 bytes for an id, up to 5 each for attempt and phase.
         let beats = turn.heartbeat.as_ref().map_or(0, |h| h.jobs.len());
@@ -457,6 +474,16 @@ impl Session {
             self.request_times.pop_front();
         }
         self.request_times.push_back((request.request_id, Instant::now()));
+        if request.max_jobs == 0 {
+            return request;
+        }
+        let was_stated = std::mem::replace(&mut self.is_offer_stated, true);
+        if !request.same_offer {
+            self.offer.clone_from(&request);
+        } else if !was_stated {
+            let LeaseRequest { request_id, max_jobs, wait_ms, endings, .. } = request;
+            return LeaseRequest { request_id, max_jobs, wait_ms, endings, ..self.offer.clone() };
+        }
         request
     }
 

@@ -3618,6 +3618,10 @@ pub struct LeaseRequest {
     /// to whom those belong. The request is refused if they serve several users, or if `owner` is somebody else.
     #[prost(bool, tag = "20")]
     pub exposes_credentials: bool,
+    /// The offer stands: this request is like the stream's last one for any jobs. It may set only `request_id`, `max_jobs`,
+    /// `wait_ms` and `endings`, and saves both sides the work of repeating the rest.
+    #[prost(bool, tag = "21")]
+    pub same_offer: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Ending {

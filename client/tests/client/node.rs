@@ -70,6 +70,7 @@ pub struct Node {
 pub struct Peer {
     frames: Streaming<WorkerFrame>,
     out: mpsc::Sender<Result<NodeFrame, Status>>,
+    offer: Option<LeaseRequest>,
 }
 
 struct Service {
@@ -195,12 +196,21 @@ pub fn lease(job_id: u64, ttl_ms: u32, heartbeat_ms: u32) -> Lease {
 impl Peer {
     /// The worker's next frame.
     pub async fn recv(&mut self) -> WorkerFrame {
-        within(self.frames.message()).await.unwrap().unwrap()
+        self.recv_unless_closed().await.expect("the worker sends a frame")
     }
 
-    /// The worker's next frame, unless it closes the stream.
+    /// The worker's next frame, unless it closes the stream. A request with `same_offer` is filled in, but keeps that flag.
     pub async fn recv_unless_closed(&mut self) -> Option<WorkerFrame> {
-        within(self.frames.message()).await.ok().flatten()
+        let mut frame = within(self.frames.message()).await.ok().flatten()?;
+        frame.lease = frame.lease.map(|request| match request {
+            LeaseRequest { same_offer: true, request_id, max_jobs, wait_ms, endings, .. } => {
+                let offer = self.offer.clone().expect("this stream has carried an offer");
+                LeaseRequest { same_offer: true, request_id, max_jobs, wait_ms, endings, ..offer }
+            }
+            LeaseRequest { max_jobs: 0, .. } => request,
+            _ => self.offer.insert(request).clone(),
+        });
+        Some(frame)
     }
 
     /// The next frame that satisfies the condition. Skips all others.
@@ -280,7 +290,7 @@ impl Workers for Service {
 
     async fn session(&self, call: Request<Streaming<WorkerFrame>>) -> Answer<Self::SessionStream> {
         let (out, frames) = mpsc::channel(16);
-        let peer = Peer { frames: call.into_inner(), out };
+        let peer = Peer { frames: call.into_inner(), out, offer: None };
         self.sessions.send(peer).await.unwrap();
         Ok(Response::new(ReceiverStream::new(frames)))
     }

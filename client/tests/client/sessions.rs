@@ -57,13 +57,18 @@ async fn reconnecting_keeps_the_number_and_repeats_what_is_open() {
     let mut session = within(client.session(options(0))).await.unwrap();
     let mut peer = a.accept().await;
     let number = peer.recv().await.hello.unwrap().session;
+    let early = LeaseRequest { max_jobs: 1, same_offer: true, ..LeaseRequest::default() };
+    assert_eq!(within(session.lease_with(early)).await.unwrap_err().code(), Some(Code::Invalid));
+    let offer = LeaseRequest { max_jobs: 1, queues: vec!["Q".into()], ..LeaseRequest::default() };
+    within(session.turn(Turn { lease: Some(offer), ..Turn::default() })).await.unwrap();
+    peer.recv().await;
     let turn = Turn {
         results: vec![finished(1), finished(2), finished(3)],
-        lease: Some(LeaseRequest { max_jobs: 7, ..LeaseRequest::default() }),
+        lease: Some(LeaseRequest { max_jobs: 7, same_offer: true, ..LeaseRequest::default() }),
         ..Turn::default()
     };
     within(session.turn(turn)).await.unwrap();
-    peer.recv().await;
+    assert!(peer.recv().await.lease.unwrap().same_offer);
     let partial = ResultAck { accepted: vec![1], ..ResultAck::default() };
     peer.send(NodeFrame { results: Some(partial), ..NodeFrame::default() }).await;
     within(session.next()).await.unwrap();
@@ -80,7 +85,8 @@ async fn reconnecting_keeps_the_number_and_repeats_what_is_open() {
     jobs.sort();
     assert_eq!(jobs, [2, 3]);
     let request = frame.lease.unwrap();
-    assert_eq!((request.request_id, request.max_jobs), (2, 7));
+    assert_eq!((request.request_id, request.max_jobs), (3, 7));
+    assert_eq!((request.same_offer, request.queues), (false, vec!["Q".to_owned()]), "the new node needs the offer");
 }
 
 #[tokio::test]

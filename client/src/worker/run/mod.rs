@@ -25,8 +25,7 @@ use crate::worker::withheld::Withheld;
 use crate::worker::{Control, Worker, WorkerReport};
 use advice::{Advice, Opened};
 use futures::future::BoxFuture;
-use moso_proto::counts::Counts;
-use moso_proto::v1::{JobResult, NodeFrame, Resources, WorkerStatus};
+use moso_proto::v1::{JobResult, NodeFrame, WorkerStatus};
 use std::collections::VecDeque;
 use std::pin::{Pin, pin};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -88,8 +87,8 @@ pub(super) struct Run {
     last_run_time: Duration,
     /// The last request was for jobs to prefetch.
     asked_ahead: bool,
-    /// What it offered for each job.
-    offered: (Resources, Counts),
+    /// What it offered. `None`: the next request must state the offer.
+    offered: Option<offer::Offer>,
     /// More of the machine is free than the open request says.
     offers_more: bool,
     /// Ask for no jobs before this time.
@@ -172,7 +171,7 @@ impl Run {
             leased_at: now,
             last_run_time: Duration::MAX,
             asked_ahead: false,
-            offered: Default::default(),
+            offered: None,
             offers_more: false,
             lease_after: now,
             lease_backoff: Backoff::new(),

@@ -15,6 +15,47 @@ const STATUS_PAUSE: Duration = Duration::from_secs(1);
 const OFFER_AGAIN_PART: u32 = 50;
 const OFFER_AGAIN: Duration = Duration::from_secs(1);
 
+/// The parts of a worker's offer that change as jobs come and go.
+#[derive(Clone, PartialEq)]
+pub(super) struct Offer {
+    /// For each job, and for all jobs of the answer together.
+    each: Resources,
+    total: Option<Resources>,
+    capacity: Option<Resources>,
+    remaining_s: u32,
+    counts: Counts,
+    capacity_counts: Counts,
+}
+
+impl Offer {
+    fn into_request(self, rest: &LeaseRequest) -> LeaseRequest {
+        let Offer {
+            each: Resources { cores, memory_mib, disk_mib },
+            total,
+            capacity,
+            remaining_s,
+            counts,
+            capacity_counts,
+        } = self;
+        LeaseRequest {
+            cores,
+            memory_mib,
+            disk_mib,
+            total,
+            capacity,
+            remaining_s,
+            counts,
+            capacity_counts,
+            same_offer: false,
+            ..rest.clone()
+        }
+    }
+
+    fn has_room_for(&self, ended: &Ended) -> bool {
+        self.total.unwrap_or_default().fits(&ended.needs) && counts::room(&self.counts, &ended.counts) > 0
+    }
+}
+
 impl Run {
     pub(super) fn slots(&self) -> usize {
         self.worker.slots.unwrap_or(self.worker.machine.cores.max(1) as usize)
@@ -49,7 +90,7 @@ impl Run {
         move |needs, named| free.is_some_and(|(_, left)| left.fits(needs)) && counts::room(&counts, named) > 0
     }
 
-    pub(super) fn request(&self, now: Instant) -> LeaseRequest {
+    pub(super) fn request(&mut self, now: Instant) -> LeaseRequest {
         let (slots, left) = self.free().unwrap_or_default();
         let (ahead, all) = (self.ahead(), &self.worker.counts);
         let (wait, remaining_s) = self.worker.lifetime.request(now);
@@ -62,15 +103,10 @@ impl Run {
         let asked = &self.worker.request;
         let offer = Resources { cores: asked.cores, memory_mib: asked.memory_mib, disk_mib: asked.disk_mib };
         let each = offer.least(left);
-        LeaseRequest {
-            max_jobs: jobs.min(if self.restraint.until().is_some() { 1 } else { self.worker.batch }) as u32,
-            wait_ms: wait.as_millis() as u32,
-            cores: each.cores,
-            memory_mib: each.memory_mib,
-            disk_mib: each.disk_mib,
+        let offer = Offer {
+            each,
             total: (ahead == 0 && left != Resources::default()).then_some(left),
             capacity: (left != Resources::default()).then(|| offer.least(self.worker.machine)),
-            endings: if left == self.worker.machine { Vec::new() } else { self.held.endings(unix_ms()) },
             remaining_s: remaining_s
                 .into_iter()
                 .chain((asked.remaining_s > 0).then_some(asked.remaining_s))
@@ -78,15 +114,23 @@ impl Run {
                 .unwrap_or(0),
             counts: self.to_offer(if ahead == 0 { self.held.leave_of(all) } else { all.clone() }),
             capacity_counts: self.to_offer(all.clone()),
-            ..asked.clone()
-        }
+        };
+        let mut request = match self.offered.as_ref() == Some(&offer) {
+            true => LeaseRequest { same_offer: true, ..LeaseRequest::default() },
+            false => offer.clone().into_request(asked),
+        };
+        request.max_jobs = jobs.min(if self.restraint.until().is_some() { 1 } else { self.worker.batch }) as u32;
+        request.wait_ms = wait.as_millis() as u32;
+        request.endings = if left == self.worker.machine { Vec::new() } else { self.held.endings(unix_ms()) };
+        self.offered = Some(offer);
+        request
     }
 
     /// Has the open request replaced, because a job has ended.
     pub(super) fn offer_again(&mut self, ended: &Ended, took: Duration) {
         let is_divided = self.worker.machine != Resources::default() || !self.worker.counts.is_empty();
         if is_divided && self.session.awaits_lease() && !self.asked_ahead {
-            let had_room = self.offered.0.fits(&ended.needs) && counts::room(&self.offered.1, &ended.counts) > 0;
+            let had_room = self.offered.as_ref().is_some_and(|offer| offer.has_room_for(ended));
             let pause = if had_room && took < OFFER_AGAIN { OFFER_AGAIN } else { took / OFFER_AGAIN_PART };
             self.lease_after = self.lease_after.max(self.asked_at + pause.min(OFFER_AGAIN));
             self.offers_more = true;

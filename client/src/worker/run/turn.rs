@@ -138,7 +138,11 @@ impl Run {
         }
         let sent = match self.session.frames_of(turn) {
             Ok(frames) => self.session.send(frames).await,
-            Err(error) => Err(error),
+            Err(error) => {
+                // The session has not seen the request.
+                self.offered = None;
+                Err(error)
+            }
         };
         if let Err(error) = sent {
             self.on_broken(error);
@@ -172,8 +176,7 @@ impl Run {
         }
         if self.wants_jobs() && self.ask_at() <= now {
             self.measure_disk();
-            let request = turn.lease.insert(self.request(now));
-            self.offered = (request.total.unwrap_or_default(), request.counts.clone());
+            turn.lease = Some(self.request(now));
             (self.asked_at, self.offers_more, self.asked_ahead) = (now, false, self.ahead() > 0);
         } else if self.is_draining() && self.session.awaits_lease() && self.recalled_at.is_none() {
             self.recalled_at = Some(now);

@@ -7,6 +7,7 @@ use crate::coordination::dispatch::{Leased, Leases, WorkRequest};
 use crate::net::woken::Woken;
 use crate::serve::api::frames::fault_of;
 use crate::serve::api::offer::permitted;
+use crate::serve::status::invalid;
 use futures::future::BoxFuture;
 use moso_proto::{Code, TaskId, v1};
 use moso_queue::Fault;
@@ -14,6 +15,7 @@ use moso_queue::base::limits::LEASE_JOBS_MAX;
 use moso_queue::dispatch::choice::{Capacity, WideJob};
 use moso_queue::dispatch::filter::WorkerOffer;
 use std::collections::VecDeque;
+use std::mem::take;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
@@ -31,6 +33,38 @@ const CHECKED_MS: u64 = 1_000;
 /// The reply to a lease request, and separately its leases.
 type Answer = (v1::LeaseReply, Leases);
 
+/// A request without the fields that change from one to the next.
+type Offer = Arc<v1::LeaseRequest>;
+
+/// One request.
+struct Asked {
+    id: u64,
+    max_jobs: u32,
+    wait_ms: u32,
+    endings: Vec<v1::Ending>,
+    offer: Offer,
+}
+
+impl Asked {
+    /// `standing` is the stream's last offer, which stays in place for as long as requests repeat it.
+    fn new(mut request: v1::LeaseRequest, standing: &mut Option<Offer>) -> Result<Asked, Fault> {
+        let (id, max_jobs, wait_ms) =
+            (take(&mut request.request_id), take(&mut request.max_jobs), take(&mut request.wait_ms));
+        let endings = take(&mut request.endings);
+        if !take(&mut request.same_offer) {
+            standing.take_if(|offer| **offer != request);
+            standing.get_or_insert_with(|| Arc::new(request));
+        } else if request != v1::LeaseRequest::default() {
+            return Err(invalid(
+                "with same_offer, a lease request may set only request_id, max_jobs, wait_ms and endings",
+            ));
+        }
+        let offer =
+            standing.clone().ok_or_else(|| invalid("the first lease request of a stream must not set same_offer"))?;
+        Ok(Asked { id, max_jobs, wait_ms, endings, offer })
+    }
+}
+
 /// What the requests of a session share.
 pub struct Requests {
     /// Locked by the active request, so that it begins only after those that it replaced have ended.
@@ -47,8 +81,7 @@ impl Default for Requests {
 
 /// The last request that was checked. Most workers repeat the same request.
 struct Checked {
-    /// The request, without the fields that change from one to the next.
-    request: v1::LeaseRequest,
+    offer: Offer,
     ask: WorkRequest,
     /// Version of the cluster's objects at the check.
     version: u64,
@@ -62,11 +95,12 @@ pub struct Leasing {
     /// The last request stops waiting for work when this is dropped.
     wanted: Option<oneshot::Sender<()>>,
     woken: Woken,
+    offer: Option<Offer>,
 }
 
 impl Leasing {
     pub fn new(woken: Woken) -> Leasing {
-        Leasing { requests: VecDeque::new(), wanted: None, woken }
+        Leasing { requests: VecDeque::new(), wanted: None, woken, offer: None }
     }
 
     /// Replaces the previous request.
@@ -76,10 +110,10 @@ impl Leasing {
             let text = format!("too many overlapping lease requests in this session: the limit is {LEASINGS_MAX}");
             return Err(Fault { retry_after_ms: 1_000, ..Fault::new(Code::Busy, text) });
         }
-        let (wanted, replaced) = oneshot::channel();
+        let (asked, (wanted, replaced)) = (Asked::new(request, &mut self.offer)?, oneshot::channel());
         let future = Box::pin(async move {
-            let (request_id, began) = (request.request_id, Instant::now());
-            let (Leased { leases, unsettled }, fault) = match session.lease(request, serving, replaced).await {
+            let (request_id, began) = (asked.id, Instant::now());
+            let (Leased { leases, unsettled }, fault) = match session.lease(asked, serving, replaced).await {
                 Ok(leased) => (leased, None),
                 Err(fault) => (Leased::default(), Some(fault_of(&fault))),
             };
@@ -161,7 +195,7 @@ impl Session {
     /// Leases jobs, once earlier requests have ended.
     async fn lease(
         &self,
-        mut request: v1::LeaseRequest,
+        Asked { id, max_jobs, wait_ms, endings, offer }: Asked,
         serving: Serving,
         mut replaced: oneshot::Receiver<()>,
     ) -> Result<Leased, Fault> {
@@ -172,17 +206,16 @@ impl Session {
             return Ok(Leased::default());
         }
         self.api.guard.still_welcome(&self.who)?;
-        let number = std::mem::take(&mut request.request_id) as u32;
-        let endings = std::mem::take(&mut request.endings);
-        let (max_jobs, wait_ms) = (std::mem::take(&mut request.max_jobs), std::mem::take(&mut request.wait_ms));
         let node_state = &self.api.router.node_state;
         let (version, at_ms) = (node_state.meta.load().version(), node_state.clock.mono_ms());
-        last.take_if(|last| last.version != version || at_ms >= last.at_ms + CHECKED_MS || last.request != request);
+        last.take_if(|last| {
+            last.version != version || at_ms >= last.at_ms + CHECKED_MS || !Arc::ptr_eq(&last.offer, &offer)
+        });
         let checked = match &mut *last {
             Some(checked) => checked,
-            none => none.insert(Checked { ask: Box::pin(self.check(&request)).await?, request, version, at_ms }),
+            none => none.insert(Checked { ask: Box::pin(self.check(&offer)).await?, offer, version, at_ms }),
         };
-        checked.ask.request = number;
+        checked.ask.request = id as u32;
         checked.ask.max = (max_jobs as usize).min(LEASE_JOBS_MAX);
         checked.ask.wait = Duration::from_millis(wait_ms.into()).min(WAIT_MAX);
         if let Some(capacity) = &mut checked.ask.capacity {
@@ -237,6 +270,28 @@ mod tests {
         let mut next = || leasing.poll().map(|(reply, leases)| (reply.request_id, leases.delivered().len()));
         assert_eq!([next(), next(), next()], [Poll::Ready((2, 1)), Poll::Ready((3, 0)), Poll::Pending]);
         assert!(leasing.wanted.is_none() && inbox.is_empty());
+    }
+
+    #[test]
+    fn an_offer_stands_until_another_is_stated() {
+        let mut standing = None;
+        let mut ask = |queue: Option<&str>, same_offer| {
+            let queues = queue.map(String::from).into_iter().collect();
+            let request = v1::LeaseRequest { queues, same_offer, max_jobs: 1, ..v1::LeaseRequest::default() };
+            Asked::new(request, &mut standing).map(|asked| asked.offer).map_err(|fault| fault.code)
+        };
+        assert_eq!(ask(None, true), Err(Code::Invalid));
+        let first = ask(Some("A"), false).unwrap();
+        assert_eq!(ask(Some("B"), true), Err(Code::Invalid), "the queue would be ignored");
+        assert!(
+            [ask(None, true), ask(Some("A"), false)]
+                .iter()
+                .flatten()
+                .filter(|offer| Arc::ptr_eq(offer, &first))
+                .count()
+                == 2
+        );
+        assert_eq!(ask(Some("B"), false), ask(None, true));
     }
 
     #[tokio::test]
