@@ -3,6 +3,7 @@
 mod actions;
 mod dispatch;
 mod following;
+mod frames;
 mod jobs;
 mod messages;
 mod plans;

@@ -265,7 +265,9 @@ impl<M: Machine, T> Core<M, T> {
         let priority = M::priority(command);
         match self.room(priority) {
             Ok(()) => {
-                self.overlaps += u64::from(priority == Priority::Low && self.has_low());
+                if priority == Priority::Low {
+                    self.overlaps += u64::from(M::requests_in(command).saturating_sub((!self.has_low()).into()));
+                }
                 self.low_until = self.low_until.filter(|_| priority != Priority::Low);
                 self.machine.accepted(command);
                 self.gather(command.len(), M::is_paced(command), Some(waiter), |entry| entry.push(command));

@@ -23,7 +23,9 @@ use moso_queue::dispatch::ready::Popped;
 use moso_queue::leader::ready_jobs::Startable;
 pub use moso_queue::leader::upstream::Wait;
 use moso_queue::machine::unwritten::Changes;
-use moso_queue::records::command::{Command, EntryBuilder, Reply, ResultStatus, has_results, is_chunk, is_submission};
+use moso_queue::records::command::{
+    Command, EntryBuilder, Reply, ResultStatus, has_results, is_chunk, is_submission, submissions_in,
+};
 use moso_queue::records::effect::{Jump, Signal};
 use moso_queue::records::job::ClassKeyRef;
 use moso_queue::records::job::WorkDone;
@@ -233,6 +235,10 @@ impl crate::Machine for Jobs {
 
     fn priority(command: &[u8]) -> Priority {
         if is_submission(command) { Priority::Low } else { Priority::High }
+    }
+
+    fn requests_in(command: &[u8]) -> u32 {
+        submissions_in(command)
     }
 
     fn is_paced(command: &[u8]) -> bool {

@@ -44,6 +44,23 @@ pub struct Router {
     pub migration: Arc<Migration>,
 }
 
+/// Takes back the promise of [`Code::Busy`] that nothing was stored, also for each of several submissions.
+fn in_doubt(mut outcome: Result<Reply, Fault>) -> Result<Reply, Fault> {
+    let doubt = |code: &mut Code| *code = if *code == Code::Busy { Code::Unavailable } else { *code };
+    match &mut outcome {
+        Err(fault) => doubt(&mut fault.code),
+        Ok(Reply::Each(replies)) => {
+            for reply in replies {
+                if let Reply::Refused(refusal) = reply {
+                    doubt(&mut refusal.code);
+                }
+            }
+        }
+        Ok(_) => {}
+    }
+    outcome
+}
+
 impl Router {
     pub fn new(local: Arc<LocalShards>, peers: Arc<Peers>, migration: Arc<Migration>) -> Self {
         Router { node_state: local.node_state.clone(), local, peers, migration }
@@ -112,10 +129,7 @@ impl Router {
             Err(fault) if fault.code == Code::NotLeader => {}
             result => return result,
         }
-        Box::pin(self.command(shard, bytes)).await.map_err(|fault| match fault.code {
-            Code::Busy => Fault { code: Code::Unavailable, ..fault },
-            _ => fault,
-        })
+        in_doubt(Box::pin(self.command(shard, bytes)).await)
     }
 
     /// Proposes an encoded command without retries.
@@ -287,6 +301,16 @@ fn timeout_of(kind: u8) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_repeated_command_never_says_that_nothing_was_stored() {
+        let each = |code| {
+            Ok(Reply::Each(vec![Reply::Done, Reply::Refused(moso_queue::base::error::Refusal::new(code, "full"))]))
+        };
+        assert_eq!(in_doubt(each(Code::Busy)), each(Code::Unavailable));
+        assert_eq!(in_doubt(each(Code::Conflict)), each(Code::Conflict));
+        assert_eq!(in_doubt(Err(Fault::busy(1))).unwrap_err().code, Code::Unavailable);
+    }
 
     #[test]
     fn a_forwarded_command_is_not_repeated_while_its_leader_still_waits() {

@@ -109,18 +109,27 @@ impl LocalShards {
         let start = Instant::now();
         let (reply, answer) = oneshot::channel();
         self.request(shard, Request::Command { bytes: bytes.clone(), reply })?;
-        let mut reply = in_time(answer, COMMAND_TIMEOUT, shard).await?.map_err(|fault| self.with_clocks(fault))?;
+        let mut reply = in_time(answer, COMMAND_TIMEOUT, shard).await?.map_err(|mut fault| {
+            self.add_clocks(fault.code, &mut fault.message);
+            fault
+        })?;
+        if let Reply::Each(replies) = &mut reply {
+            for reply in replies {
+                if let Reply::Refused(refusal) = reply {
+                    self.add_clocks(refusal.code, &mut refusal.message);
+                }
+            }
+        }
         self.whole.record(start.elapsed());
         self.accept_repeats(shard, &bytes, &mut reply);
         Ok(reply)
     }
 
     /// Adds what this node knows about clocks to a refusal for which one may be to blame.
-    fn with_clocks(&self, mut fault: Fault) -> Fault {
-        if matches!(fault.code, Code::SubmissionExpired | Code::WrongTime) {
-            fault.message = format!("{}. {}", fault.message, self.node_state.about_clocks());
+    fn add_clocks(&self, code: Code, message: &mut String) {
+        if matches!(code, Code::SubmissionExpired | Code::WrongTime) {
+            *message = format!("{message}. {}", self.node_state.about_clocks());
         }
-        fault
     }
 
     /// Refuses commands too large for a log entry, and submissions that cannot be stored now.

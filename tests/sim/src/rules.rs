@@ -14,7 +14,7 @@ pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool 
     let parked = matches!(from, Some(Waiting | Defined | Throttled | Activated));
     let consequence = is_consequence(from, to);
     match command {
-        Command::Submit(_) | Command::SubmitUnlessWaiting(_) | Command::SubmitAtHome(_) => {
+        Command::Submit(_) | Command::SubmitUnlessWaiting(_) | Command::SubmitAtHome(_) | Command::SubmitAll(_) => {
             from.is_none() && matches!(to, Waiting | Defined | Activated)
         }
         Command::Lease { .. } => matches!(from, None | Some(Activated)) && to == Sent,

@@ -3,10 +3,10 @@
 use super::Machine;
 use super::submission_time_ms;
 use crate::base::limits::{CLOCK_AHEAD_MAX_MS, DEDUP_WINDOW_MIN_MS, DEDUP_WINDOW_MS, HOME_PAGE_POINTS, JUMP_MS};
-use crate::records::command::Reply;
+use crate::records::command::{Reply, Submit};
 use crate::records::effect::Effects;
 use crate::records::home::{
-    Claim, Former, Home, HomeCommand, HomeFacts, HomeQuery, HomeReply, HomeSubmit, LiveKey, Rounds, Stage,
+    Claim, Former, Home, HomeCommand, HomeFacts, HomeQuery, HomeReply, LiveKey, Rounds, Route, Stage,
 };
 use crate::records::origin::UniqueKey;
 use moso_proto::homes::{Range, position};
@@ -50,7 +50,7 @@ impl Machine {
         self.claims_in(point..=point).filter(|claim| claim.shard != self.shard.0)
     }
 
-    pub(super) fn submit_at_home(&mut self, HomeSubmit { route, submit }: HomeSubmit, effects: &mut Effects) -> Reply {
+    pub(super) fn submit_at_home(&mut self, route: &Route, submit: &mut Submit, effects: &mut Effects) -> Reply {
         if let Some(reply) = self.repeated(&submit.submission, submit.content) {
             return reply;
         }
@@ -68,7 +68,7 @@ impl Machine {
         if !missing.is_empty() {
             // Asking can take the key from a task, which must not happen for a submission that is refused anyway.
             let refusal =
-                (route.unless_waiting && !may_be_repeat).then(|| self.check_submission(&submit).err()).flatten();
+                (route.unless_waiting && !may_be_repeat).then(|| self.check_submission(submit).err()).flatten();
             return refusal.map_or(Reply::Home(HomeReply::Ask(missing)), Reply::Refused);
         }
         let reply = if route.unless_waiting {

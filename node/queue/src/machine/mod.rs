@@ -190,9 +190,10 @@ impl Machine {
     /// Applies a command at the time of the current entry.
     fn apply_command(&mut self, command: Command, effects: &mut Effects) -> Reply {
         match command {
-            Command::Submit(submit) => self.submit(*submit, effects),
-            Command::SubmitUnlessWaiting(submit) => self.submit_unless_waiting(*submit, effects),
-            Command::SubmitAtHome(routed) => self.submit_at_home(*routed, effects),
+            Command::Submit(mut submit) => self.submit(&mut submit, effects),
+            Command::SubmitUnlessWaiting(mut submit) => self.submit_unless_waiting(&mut submit, effects),
+            Command::SubmitAtHome(mut routed) => self.submit_at_home(&routed.route, &mut routed.submit, effects),
+            Command::SubmitAll(mut all) => self.submit_all(&mut all, effects),
             Command::Home(command) => self.change_home(*command, effects),
             Command::RetryAll { not_before_ms, tasks } => self.retry_all(not_before_ms, tasks, effects),
             Command::Retention(command) => self.change_retention(*command, effects),
@@ -273,6 +274,11 @@ impl Machine {
     }
     pub fn task(&self, seq: u64) -> Option<Cow<'_, Task>> {
         self.tasks.get(seq)
+    }
+
+    /// A live task if it limits its running jobs. That is quicker to tell than the rest of it.
+    pub fn limited_task(&self, seq: u64) -> Option<Cow<'_, Task>> {
+        self.tasks.is_limited(seq).then(|| self.tasks.live(seq))
     }
 
     /// Live tasks with at least this number.

@@ -6,7 +6,7 @@ use crate::base::error::Refusal;
 use crate::base::limits::{ARRAY_JOBS_MAX, LIVE_JOBS_MAX, SEQ_MAX, SUBMISSION_EDGES_MAX, SUBMISSION_JOBS_MAX};
 use crate::machine::tables::Known;
 use crate::records::class::{ClassId, ClassKey};
-use crate::records::command::{Reply, Submit};
+use crate::records::command::{Addressed, Reply, Submit};
 use crate::records::dependencies::Dependencies;
 use crate::records::effect::Effects;
 use crate::records::job::{Job, Reason};
@@ -15,8 +15,20 @@ use crate::records::task::rest::room;
 use moso_proto::{Code, JobState};
 
 impl Machine {
-    pub(super) fn submit(&mut self, mut submit: Submit, effects: &mut Effects) -> Reply {
-        self.note_body_type(&mut submit);
+    pub(super) fn submit_all(&mut self, all: &mut [Addressed], effects: &mut Effects) -> Reply {
+        let each = all.iter_mut().map(|Addressed { route, submit }| {
+            let reply = match route {
+                Some(route) => self.submit_at_home(route, submit, effects),
+                None => self.submit(submit, effects),
+            };
+            self.follow_up(effects);
+            reply
+        });
+        Reply::Each(each.collect())
+    }
+
+    pub(super) fn submit(&mut self, submit: &mut Submit, effects: &mut Effects) -> Reply {
+        self.note_body_type(submit);
         if let Some(reply) = self.repeated(&submit.submission, submit.content) {
             return reply;
         }
@@ -24,19 +36,19 @@ impl Machine {
             // The ID is not remembered, so a flood of duplicates cannot crowd out the IDs of real submissions.
             return Reply::Duplicate { task: live.seq, jobs: live.jobs };
         }
-        match self.check_submission(&submit) {
+        match self.check_submission(submit) {
             Ok(deps) => self.accept(submit, deps, effects),
             Err(refusal) => Reply::Refused(refusal),
         }
     }
 
-    pub(super) fn submit_unless_waiting(&mut self, mut submit: Submit, effects: &mut Effects) -> Reply {
-        self.note_body_type(&mut submit);
+    pub(super) fn submit_unless_waiting(&mut self, submit: &mut Submit, effects: &mut Effects) -> Reply {
+        self.note_body_type(submit);
         let holder = submit.unique_key().and_then(|key| self.tasks.with_key(key)).filter(|task| self.has_started(task));
         if let Some(seq) = holder.map(|task| task.seq)
             && self.known.get(&submit.submission).is_none()
         {
-            if let Err(refusal) = self.check_submission(&submit) {
+            if let Err(refusal) = self.check_submission(submit) {
                 return Reply::Refused(refusal);
             }
             self.free_key(seq);
@@ -61,7 +73,8 @@ impl Machine {
         if !self.level.classes_have_body_type() {
             return;
         }
-        submit.class.body_type = if submit.body_type.is_empty() { ClassKey::UNTYPED } else { &submit.body_type }.into();
+        submit.class.body_type =
+            if submit.body_type.is_empty() { ClassKey::UNTYPED.into() } else { submit.body_type.clone() };
         for class in submit.jobs.iter_mut().filter_map(|job| job.class.as_mut()) {
             class.body_type = submit.class.body_type.clone();
         }
@@ -115,10 +128,10 @@ impl Machine {
         dependencies(submit)
     }
 
-    fn accept(&mut self, submit: Submit, deps: Dependencies, effects: &mut Effects) -> Reply {
+    fn accept(&mut self, submit: &Submit, deps: Dependencies, effects: &mut Effects) -> Reply {
         let jobs = submit.count();
         let room = if submit.array > 0 && self.level.reserves_numbers() { room(self.next_seq, jobs) } else { 0 };
-        let seq = self.add_submitted(&submit, deps, room, effects);
+        let seq = self.add_submitted(submit, deps, room, effects);
         submit
             .plan
             .iter()
@@ -151,8 +164,8 @@ impl Machine {
                 effects.ready_arrays.push(seq);
             }
         }
+        self.make_jobs(&mut task, submit, effects);
         self.add_task(task, effects);
-        self.make_jobs(seq, class, submit, effects);
         seq
     }
 
@@ -179,32 +192,30 @@ impl Machine {
         self.classes.intern(key).expect("the command was checked for room")
     }
 
-    fn make_jobs(&mut self, task_seq: u64, class: ClassId, submit: &Submit, effects: &mut Effects) {
+    fn make_jobs(&mut self, task: &mut Task, submit: &Submit, effects: &mut Effects) {
         let due = submit.not_before_ms <= self.now_ms;
-        let task = self.tasks.live(task_seq);
-        let (last_attempt, mut counts) = (task.retry.max_attempts, task.counts);
         let unmet = task.deps().map_or_else(Vec::new, |deps| deps.unmet(submit.jobs.len()));
         for (at, new) in submit.jobs.iter().enumerate() {
             let class = match &new.class {
                 Some(own) => self.intern(own),
                 None => {
-                    self.classes.retain(class);
-                    class
+                    self.classes.retain(task.class);
+                    task.class
                 }
             };
             let unmet = unmet.get(at).copied().unwrap_or(0);
-            let seq = task_seq + 1 + at as u64;
+            let seq = task.first() + at as u64;
             let (state, reason) = match (unmet > 0, due) {
                 (true, _) => (JobState::Waiting, Reason::Parents),
                 (false, _) if submit.plan.is_some() => (JobState::Waiting, Reason::AfterTasks),
                 (false, false) => (JobState::Defined, Reason::NotBefore),
                 (false, true) => (JobState::Activated, Reason::None),
             };
-            let mut job = Job::new(seq, task_seq, class, state, self.now_ms);
+            let mut job = Job::new(seq, task.seq, class, state, self.now_ms);
             job.reason = reason;
             job.unmet = unmet;
             job.priority = new.priority.unwrap_or(submit.priority);
-            job.last_attempt = last_attempt;
+            job.last_attempt = task.retry.max_attempts;
             job.ready_ms = submit.not_before_ms.max(self.now_ms);
             match state {
                 JobState::Defined => {
@@ -214,12 +225,11 @@ impl Machine {
                 _ => {}
             }
             self.classes.counts_mut(class)[state as usize] += 1;
-            counts[state as usize] += 1;
+            task.counts[state as usize] += 1;
             self.tallies.add(&job);
             self.jobs.insert(job);
             effects.bodies.push((seq, new.body.clone()));
         }
-        self.tasks.edit(task_seq).expect("just made").counts = counts;
     }
 }
 

@@ -1,12 +1,13 @@
 //! The changes of a job's state that several commands share, and their consequences for its task.
 
 use super::{End, Machine};
-use crate::records::class::ClassId;
+use crate::records::class::{ClassId, ClassKey};
 use crate::records::effect::{Change, Effects, Signal};
 use crate::records::ended::EndedTask;
 use crate::records::job::{EndedJob, Job, Reason, Report, StepOf};
 use crate::records::plan::{Sample, Stage};
 use crate::records::rows::{self, Row};
+use crate::records::task::Task;
 use moso_proto::JobState;
 
 impl Machine {
@@ -93,35 +94,20 @@ impl Machine {
         let key = self.classes.get(job.class).key.clone();
         effects.count_outcome(&key, state, 1);
         self.classes.release(job.class);
-        let task = self.tasks.edit(job.task).expect("a live job has a live task");
-        task.counts[job.state as usize] -= 1;
-        task.counts[state as usize] += 1;
-        let created_ms = task.created_ms;
-        if let Some(plan) = task.plan.as_mut().filter(|_| self.level.counts_failure_runs()) {
-            plan.count_end(state);
-        }
-        // A scout that somebody released may end before the others begin.
-        if let Some(plan) =
-            task.plan.as_mut().filter(|plan| matches!(plan.progress.stage, Stage::After | Stage::Scouts))
-        {
-            effects.scouted.push(task.seq);
-            if state == JobState::Finished && job.seq - task.seq <= u64::from(plan.policy.scouts) {
-                let (sample, usual) = (Sample::of(&job, &report, self.now_ms), &self.classes.get(task.class).key);
-                if let Some(limits) = plan.policy.waste {
-                    limits.count(&mut plan.progress.scout_cpu, key.cores, sample.run_ms, report.cpu_ms);
-                }
-                let is_scaled = self.level.learns_from_scouts();
-                let sample = if is_scaled { sample.scaled(plan, usual, &key) } else { sample };
-                plan.progress.samples.push(sample);
-            }
+        self.tasks.recount(job.task, job.state, state);
+        let (task, created_ms) = (job.task, self.tasks.created_ms(job.task));
+        let (is_array, role, has_plan) =
+            self.tasks.whole(task).map_or((false, None, false), |task| (task.array, task.role, task.plan.is_some()));
+        if has_plan {
+            self.weigh_end(&job, state, &key, &report, effects);
         }
         match state {
-            _ if task.array => {}
+            _ if is_array => {}
             JobState::Finished => effects.bodies_dropped.push(seq),
             _ => effects.bodies_kept.push((seq, self.now_ms)),
         }
-        let output = if task.role.is_some() && state == JobState::Finished { task.number_output(seq) } else { None };
-        let (task, role) = (task.seq, task.role);
+        let has_output = role.is_some() && state == JobState::Finished;
+        let output = if has_output { self.tasks.edit(task).and_then(|task| task.number_output(seq)) } else { None };
         let step = role.map(|role| StepOf { workflow: self.number_of(&self.tasks.live(task)), role });
         job.state = state;
         job.reason = reason;
@@ -142,6 +128,27 @@ impl Machine {
         Some(task)
     }
 
+    /// Counts the end of a job in its task's plan.
+    fn weigh_end(&mut self, job: &Job, state: JobState, key: &ClassKey, report: &Report, effects: &mut Effects) {
+        let Some(Task { seq, class, plan: Some(plan), .. }) = self.tasks.edit(job.task) else { return };
+        if self.level.counts_failure_runs() {
+            plan.count_end(state);
+        }
+        // A scout that somebody released may end before the others begin.
+        if !matches!(plan.progress.stage, Stage::After | Stage::Scouts) {
+            return;
+        }
+        effects.scouted.push(*seq);
+        if state == JobState::Finished && job.seq - *seq <= u64::from(plan.policy.scouts) {
+            let (sample, usual) = (Sample::of(job, report, self.now_ms), &self.classes.get(*class).key);
+            if let Some(limits) = plan.policy.waste {
+                limits.count(&mut plan.progress.scout_cpu, key.cores, sample.run_ms, report.cpu_ms);
+            }
+            let sample = if self.level.learns_from_scouts() { sample.scaled(plan, usual, key) } else { sample };
+            plan.progress.samples.push(sample);
+        }
+    }
+
     /// Consequences of a job's end for the rest of its task.
     pub(super) fn after_end(
         &mut self,
@@ -151,9 +158,9 @@ impl Machine {
         pending: &mut Vec<End>,
         effects: &mut Effects,
     ) {
-        let task = self.tasks.get(task_seq).expect("a task lives as long as its jobs");
-        if state != JobState::Failed && task.plan.is_none() && task.deps().is_none() {
-            return if task.is_live() { self.touch(task_seq) } else { self.settle_task(task_seq, effects) };
+        let affects_others = |task: &Task| state == JobState::Failed || task.plan.is_some() || task.deps().is_some();
+        if !self.tasks.whole(task_seq).is_some_and(affects_others) {
+            return self.settle_task(task_seq, effects);
         }
         self.tell_children(task_seq, seq, state, pending, effects);
         let task = self.tasks.get(task_seq).expect("a task lives as long as its jobs");
@@ -238,7 +245,7 @@ impl Machine {
     /// Moves a task to the archive if all its jobs have ended. A step waits for its workflow.
     pub(super) fn settle_task(&mut self, seq: u64, effects: &mut Effects) {
         self.touch(seq);
-        if self.tasks.get(seq).is_none_or(|t| t.is_live() || t.role.is_some()) {
+        if !self.tasks.is_over(seq) {
             return;
         }
         let mut task = self.tasks.remove(seq).expect("just looked at");

@@ -21,7 +21,7 @@ pub struct Numbers {
 }
 
 /// What the jobs of a class have in common.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ClassKey {
     /// Number of the queue.
     pub queue: u32,

@@ -18,8 +18,11 @@ use moso_proto::{Code, JobState};
 use serde::{Deserialize, Serialize};
 
 pub use super::layout::submit::set_backoff;
-pub use super::submit::{Submit, SubmitJob};
-pub use encoding::{at_home, content_of, encode_submit, has_results, is_action, is_chunk, is_submission, set_content};
+pub use super::submit::{Addressed, Submit, SubmitJob};
+pub use encoding::{
+    at_home, content_of, encode_all, encode_submit, has_results, is_action, is_chunk, is_submission, set_content,
+    submissions_in,
+};
 pub use entry::{EntryBuilder, read_entry};
 pub use workflow::{
     Amend, EndedAs, Input, MergeOptions, ParentOptions, Revision, StepChange, SubmitWorkflow, Update, WorkflowOptions,
@@ -231,6 +234,9 @@ pub enum Command {
     SubmitUnlessWaiting(Box<Submit>),
     SubmitAtHome(Box<HomeSubmit>),
     Home(Box<HomeCommand>),
+    /// Submissions that arrived together. Each is decided as if it were a command of its own, and the reply is
+    /// [`Reply::Each`].
+    SubmitAll(Vec<Addressed>),
 }
 
 /// The verdict on a result.
@@ -286,4 +292,6 @@ pub enum Reply {
         jobs: u32,
     },
     Home(HomeReply),
+    /// The replies to the parts of a command, in their order.
+    Each(Vec<Reply>),
 }

@@ -1,6 +1,7 @@
 //! The description of a new task and its jobs.
 
 use super::class::ClassKey;
+use super::home::Route;
 use super::origin::{Origin, UniqueKey};
 use super::plan::Plan;
 use crate::base::hash::mix;
@@ -25,7 +26,7 @@ pub struct Submit {
     pub submission: [u8; 16],
     /// Fingerprint of the content, which distinguishes a repeat from the same id with other content.
     pub content: u64,
-    pub name: Box<str>,
+    pub name: Arc<str>,
     pub class: ClassKey,
     pub priority: i32,
     pub retry: RetryPolicy,
@@ -42,7 +43,7 @@ pub struct Submit {
     /// If more jobs fail, the rest are closed; 0: no limit.
     pub max_failed: u32,
     /// Tells workers how to interpret bodies.
-    pub body_type: Box<str>,
+    pub body_type: Arc<str>,
     /// Body of an array's jobs.
     pub body: Bytes,
     /// Number of jobs in an array; 0: not an array, see `jobs`.
@@ -58,10 +59,26 @@ impl Submit {
         self.origin.as_ref()?.unique_key.as_ref()
     }
 
+    /// Whether both have the same *specification*: the fields that are usually equal for all jobs of a kind.
+    pub(super) fn is_like(&self, other: &Submit) -> bool {
+        let limits = |of: &Submit| (of.run_dependents, of.allows_overlap, of.max_running, of.max_failed);
+        (self.class.queue, &self.body_type, &self.name) == (other.class.queue, &other.body_type, &other.name)
+            && (self.priority, self.retry, limits(self)) == (other.priority, other.retry, limits(other))
+            && self.class == other.class
+    }
+
     /// Number of its jobs.
     pub fn count(&self) -> u32 {
         if self.array > 0 { self.array } else { self.jobs.len() as u32 }
     }
+}
+
+/// A plain task on its way to a shard.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Addressed {
+    /// `None`: its ID names the shard. Otherwise only the home of the route's point accepts it.
+    pub route: Option<Route>,
+    pub submit: Submit,
 }
 
 /// How often and when to retry failed or lost attempts. Times in ms.

@@ -15,7 +15,6 @@ use super::plan::Step;
 use super::plan::feed::Feed;
 use super::plan::{Plan, Rank, Stage};
 use super::submit::Submit;
-use crate::base::codec::shared;
 use crate::base::limits::ATTEMPTS_MAX;
 use moso_proto::state::STATES;
 use moso_proto::step::Role;
@@ -86,7 +85,7 @@ impl Task {
         Task {
             seq,
             jobs,
-            name: shared(&submit.name),
+            name: submit.name.clone(),
             class,
             priority: submit.priority,
             created_ms: now_ms,
@@ -98,7 +97,7 @@ impl Task {
             allows_overlap: submit.allows_overlap,
             max_running: submit.max_running,
             max_failed: submit.max_failed,
-            body_type: shared(&submit.body_type),
+            body_type: submit.body_type.clone(),
             submission: submit.submission,
             array,
             room,

@@ -457,7 +457,7 @@ pub fn submit(mut fields: Fields, now_ms: u64, number: u64) -> Result<Submit, Bo
         key: key.into(),
         owner: submit.class.owner.clone(),
         queue: submit.class.queue.to_string().into(),
-        body_type: submit.body_type.clone(),
+        body_type: (*submit.body_type).into(),
     });
     submit.origin = Origin::new(unique_key, None);
     for edge in fields.take("depends", List::default())?.0 {

@@ -2,9 +2,12 @@
 //! of plain tasks.
 
 use crate::language::submission;
+use crate::store::empty_machine;
 use crate::strategies::{SEQS, plain_submit, unique_key};
 use moso_proto::homes::{Range, position};
-use moso_queue::records::command::Command;
+use moso_proto::level::LEVEL;
+use moso_queue::Effects;
+use moso_queue::records::command::{Addressed, Command, EntryBuilder, Reply, Submit};
 use moso_queue::records::home::{Claim, Former, HomeCommand, HomeSubmit, Rounds, Route};
 use proptest::collection::{btree_map, vec};
 use proptest::option;
@@ -28,10 +31,41 @@ fn asked() -> impl Strategy<Value = Rounds> {
     btree_map(SHARDS, ROUNDS, 0..3)
 }
 
-pub fn submit() -> impl Strategy<Value = Command> {
+fn routed() -> impl Strategy<Value = HomeSubmit> {
     (plain_submit(), point(), any::<bool>(), asked()).prop_map(|(submit, point, unless_waiting, asked)| {
         let point = submit.unique_key().map_or(point, |key| key.point());
-        Command::SubmitAtHome(Box::new(HomeSubmit { route: Route { point, unless_waiting, asked }, submit }))
+        HomeSubmit { route: Route { point, unless_waiting, asked }, submit }
+    })
+}
+
+pub fn submit() -> impl Strategy<Value = Command> {
+    routed().prop_map(|routed| Command::SubmitAtHome(Box::new(routed)))
+}
+
+/// The submissions of one command. Some are like an earlier one, or differ from it in one field of the specification.
+pub fn submissions() -> impl Strategy<Value = Vec<Addressed>> {
+    vec((routed(), any::<bool>(), 0..16u8), 0..5).prop_map(|drawn| {
+        let mut all = Vec::<Addressed>::new();
+        for (HomeSubmit { route, mut submit }, is_routed, variant) in drawn {
+            if let Some(first) = all.first().filter(|_| variant < 12) {
+                let Submit { submission, content, not_before_ms, origin, .. } = submit;
+                submit = Submit { submission, content, not_before_ms, origin, ..first.submit.clone() };
+            }
+            match variant {
+                0 => submit.name = "other".into(),
+                1 => submit.class.cores += 1,
+                2 => submit.priority ^= 1,
+                3 => submit.retry.backoff_ceiling_ms ^= 1,
+                4 => submit.run_dependents ^= true,
+                5 => submit.allows_overlap ^= true,
+                6 => submit.max_running ^= 1,
+                7 => submit.max_failed ^= 1,
+                8 => submit.body_type = "other".into(),
+                _ => {}
+            }
+            all.push(Addressed { route: is_routed.then_some(route), submit });
+        }
+        all
     })
 }
 
@@ -58,4 +92,24 @@ pub fn command() -> impl Strategy<Value = Command> {
         1 => SEQS.prop_map(|task| HomeCommand::DropKey { task }),
     ];
     command.prop_map(|command| Command::Home(Box::new(command)))
+}
+
+proptest! {
+    #![proptest_config(crate::cases(300))]
+
+    #[test]
+    fn submissions_that_share_a_command_act_like_separate_ones(before in vec(command(), 0..6), all in submissions()) {
+        let apply = |commands: Vec<Command>| {
+            let (mut machine, mut entry, mut replies) = (empty_machine(LEVEL), EntryBuilder::default(), Vec::new());
+            before.iter().chain(&commands).for_each(|command| entry.push_command(command));
+            machine.apply(entry.finish(10_000), &mut Effects::default(), &mut replies).unwrap();
+            (machine.digest(), replies.split_off(before.len()))
+        };
+        let alone = |Addressed { route, submit }| match route {
+            Some(route) => Command::SubmitAtHome(Box::new(HomeSubmit { route, submit })),
+            None => Command::Submit(Box::new(submit)),
+        };
+        let (digest, replies) = apply(all.iter().cloned().map(alone).collect());
+        prop_assert_eq!(apply(vec![Command::SubmitAll(all)]), (digest, vec![Reply::Each(replies)]));
+    }
 }

@@ -257,7 +257,7 @@ pub fn submit() -> impl Strategy<Value = Submit> {
             Submit {
                 submission: submission(id * 500, id),
                 content,
-                name,
+                name: name.into(),
                 class,
                 priority,
                 retry,
@@ -267,7 +267,7 @@ pub fn submit() -> impl Strategy<Value = Submit> {
                 allows_overlap: max_failed % 2 == 1,
                 max_running: retry.max_attempts / 2,
                 max_failed,
-                body_type,
+                body_type: body_type.into(),
                 body: vec![7; array as usize].into(),
                 array,
                 jobs,
@@ -414,6 +414,7 @@ pub fn command() -> impl Strategy<Value = Command> {
         4 => plain_submit().prop_map(|submit| Command::Submit(Box::new(submit))),
         1 => plain_submit().prop_map(|submit| Command::SubmitUnlessWaiting(Box::new(submit))),
         3 => random_homes::submit(),
+        2 => random_homes::submissions().prop_map(Command::SubmitAll),
         4 => random_homes::command(),
         6 => (SESSIONS, text(), 0..9_000u32, any::<u32>(), seqs()).prop_map(
             |(session, worker, ttl_ms, request, jobs)| {

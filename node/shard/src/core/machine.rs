@@ -92,6 +92,11 @@ pub trait Machine: Sized {
         false
     }
 
+    /// The number of requests that a command of low priority stands for.
+    fn requests_in(_command: &[u8]) -> u32 {
+        1
+    }
+
     /// Determines how soon a command is refused under load.
     fn priority(_command: &[u8]) -> Priority {
         Priority::High

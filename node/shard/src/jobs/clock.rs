@@ -54,6 +54,7 @@ impl ShardClock {
         let id = match Command::decode(command.to_vec().into()) {
             Ok(Command::Submit(submit)) => Some(submit.submission),
             Ok(Command::SubmitAtHome(routed)) => Some(routed.submit.submission),
+            Ok(Command::SubmitAll(all)) => all.last().map(|last| last.submit.submission),
             Ok(Command::SubmitWorkflow(submit)) => Some(submit.work.submission),
             Ok(Command::Extend(extend)) => Some(extend.submission),
             Ok(Command::Blobs(change)) => change.chunk.map(|(content, ..)| content),

@@ -62,6 +62,9 @@ fn shown(command: &Command) -> Value {
         Command::SubmitAtHome(routed) => {
             json!({ "at_home": submission(&routed.submit), "unless_waiting": routed.route.unless_waiting })
         }
+        Command::SubmitAll(all) => {
+            json!({ "submissions": all.iter().map(|one| submission(&one.submit)).collect::<Vec<_>>() })
+        }
         Command::Home(command) => json!({ "home": home_change(command) }),
         Command::Extend(extend) => json!({ "extend": extend.task, "jobs": extend.jobs, "from": extend.from }),
         Command::Plan { task, step } => json!({ "plan_of": task, "step": format!("{step:?}") }),
@@ -82,7 +85,6 @@ fn shown(command: &Command) -> Value {
     }
 }
 
-/// Leaves out bodies, as for submissions.
 /// Leaves out unique keys, which are as private as bodies.
 fn home_change(command: &HomeCommand) -> String {
     match command {

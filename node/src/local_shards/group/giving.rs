@@ -12,7 +12,7 @@ use moso_queue::dispatch::caps::Capped;
 use moso_queue::dispatch::pick::{LeaseFilter, Preferences as _, Recipient};
 use moso_queue::dispatch::query::LeaseQuery;
 use moso_queue::leader::leases::lease_ms;
-use moso_queue::records::command::{Command, Submit};
+use moso_queue::records::command::{Command, Submit, submissions_in};
 use moso_shard::jobs::LeaseTo;
 use std::ops::Range;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ impl Group<JobShard> {
     /// where nothing else waits: otherwise their numbers would be unknown, or other jobs would come first.
     pub(super) fn taker(&mut self, submission: &Bytes, cx: &Context<'_>) -> Option<Taker> {
         let parked = cx.node_state.dispatch.parked();
-        if parked.is_empty() || submission.len() > EXAMINED_BYTES_MAX {
+        if parked.is_empty() || submissions_in(submission) > 1 || submission.len() > EXAMINED_BYTES_MAX {
             return None;
         }
         let seq = self.raft.core_ref().next_job()?;

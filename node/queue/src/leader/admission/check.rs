@@ -1,5 +1,6 @@
 //! Checks the names, sizes and ranges in a submission. Each refusal names the field, its value and the limit.
 
+use crate::base::codec::shared;
 use crate::base::limits::{
     ARRAY_JOBS_MAX, ATTEMPTS_MAX, CORES_MAX, NAME_BYTES_MAX, PARENTS_MAX, PRIORITY_MAX, SUBMISSION_BYTES_MAX,
     SUBMISSION_EDGES_MAX, SUBMISSION_JOBS_MAX, TAGS_MAX, WALL_TIME_S_MAX,
@@ -82,7 +83,7 @@ pub fn needs(base: &ClassKey, needs: &v1::Needs) -> Result<ClassKey, Fault> {
         disk_mib: needs.disk_mib,
         wall_time_s: needs.wall_time_s,
         expected_s: needs.expected_s,
-        resource_type: name("resource_type", &needs.resource_type)?.into(),
+        resource_type: shared(name("resource_type", &needs.resource_type)?),
         tags,
         ..base.clone()
     })
@@ -171,13 +172,13 @@ pub(super) fn task(
         queue,
         share,
         owner: name("owner", &spec.owner)?.into(),
-        group: name("group", &spec.group)?.into(),
+        group: shared(name("group", &spec.group)?),
         label: label.into(),
         cores: 1,
         ..ClassKey::default()
     };
     let origin = origin(&spec)?;
-    let class = needs(&base, &spec.needs.unwrap_or_default())?;
+    let class = spec.needs.map_or_else(|| Ok(base.clone()), |own| needs(&base, &own))?;
     let body = |at: &str, bytes: usize| {
         if bytes > body_bytes_max {
             return Err(too_large(format!(
@@ -212,7 +213,7 @@ pub(super) fn task(
     Ok(Submit {
         submission: [0; 16],
         content: 0,
-        name: name("name", &spec.name)?.into(),
+        name: shared(name("name", &spec.name)?),
         class,
         priority: priority(spec.priority)?,
         retry: retry(&spec.retry.unwrap_or_default())?,
@@ -222,7 +223,7 @@ pub(super) fn task(
         allows_overlap: spec.allow_overlap,
         max_running: spec.max_running,
         max_failed: spec.max_failed,
-        body_type: name("body_type", &spec.body_type)?.into(),
+        body_type: shared(name("body_type", &spec.body_type)?),
         body: spec.body,
         array: 0,
         jobs,

@@ -91,7 +91,7 @@ pub fn admit_task(
     } else {
         IfOffline::Refuse
     };
-    let Authorized { queue, share, plan } = authorize(&mut request, plan, if_offline, facts)?;
+    let Authorized { queue, share, plan } = authorize(&mut request, Some(plan), if_offline, facts)?;
     check_limits(step_needs(&task).into_iter(), facts.meta)?;
     let TaskExtras { sliced, feed, names, waste, .. } = extras.clone();
     let options = options(&mut task, request.array, extras, facts)?;

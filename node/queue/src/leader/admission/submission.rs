@@ -100,7 +100,7 @@ pub fn admit(mut request: v1::SubmitRequest, facts: Facts<'_>) -> Result<Submit,
     if request.unless_waiting && request.task.as_ref().is_none_or(|task| task.unique_key.is_empty()) {
         return Err(check::invalid("`unless_waiting` needs a unique_key").into());
     }
-    let plan = request.plan.take().unwrap_or_default();
+    let plan = request.plan.take();
     let Authorized { queue, share, plan } = authorize(&mut request, plan, IfOffline::Refuse, facts)?;
     Ok(Submit { plan, ..check::submit(request, queue, share, facts.body_bytes_max())? })
 }
@@ -124,17 +124,17 @@ pub(super) struct Authorized {
 /// Checks what depends on the caller and the cluster, and fills in the caller's defaults.
 pub(super) fn authorize(
     request: &mut v1::SubmitRequest,
-    plan: v1::Plan,
+    plan: Option<v1::Plan>,
     if_offline: IfOffline,
     facts: Facts<'_>,
 ) -> Result<Authorized, Rejection> {
     let Facts { who, meta, now_ms } = facts;
-    if plan.inputs.is_some() && !request.jobs.is_empty() {
+    if plan.as_ref().is_some_and(|plan| plan.inputs.is_some()) && !request.jobs.is_empty() {
         let text = "input sizes are supported only for job arrays: for a list of jobs, include the size of each \
                     job's input in its disk requirement";
         return Err(invalid(text).into());
     }
-    let plan = check::plan(plan)?;
+    let plan = plan.map(check::plan).transpose()?.flatten();
     let spec = request.task.as_mut().ok_or_else(check::no_task)?;
     let start = start_of(spec, &request.jobs, facts)?;
     check_limits(needs_of(spec, &request.jobs), meta)?;

@@ -8,7 +8,7 @@ mod submit;
 
 pub use handover::{forget, hand_over};
 pub use keys::{claim_keys, find_key, release_claims};
-pub use submit::submit;
+pub use submit::{submit, submit_after};
 
 use crate::Fault;
 use crate::records::command::{Command, Reply};

@@ -3,7 +3,7 @@
 use super::{Shards, find_home, pause, propose, unexpected};
 use crate::Fault;
 use crate::records::command::{Reply, Submit, at_home, content_of};
-use crate::records::home::{HomeCommand, HomeReply, Route};
+use crate::records::home::{HomeCommand, HomeReply, Rounds, Route};
 use moso_proto::Code;
 use moso_proto::homes::position;
 
@@ -13,22 +13,44 @@ use moso_proto::homes::position;
 /// [`Code::Busy`] says that this call has not stored the submission.
 pub async fn submit(
     shards: &impl Shards,
+    route: Route,
+    submit: &Submit,
+    encoded: &[u8],
+) -> Result<(u16, Reply), Fault> {
+    submit_after(shards, None, route, submit, encoded).await
+}
+
+/// Like [`submit`]. `first` is the shard that was already sent the submission together with others, and its reply.
+///
+/// # Errors
+/// The same as [`submit`].
+pub async fn submit_after(
+    shards: &impl Shards,
+    first: Option<(u16, Reply)>,
     mut route: Route,
     submit: &Submit,
     encoded: &[u8],
 ) -> Result<(u16, Reply), Fault> {
-    let (mut nth, mut is_first, mut home) = (0, true, shards.home(position(route.point)));
+    let (shard, mut replied) = first.unzip();
+    let (mut nth, mut is_first, mut home) = (0, true, shard.or_else(|| shards.home(position(route.point))));
     loop {
         let shard = match home {
             Some(shard) => shard,
             // This waits without sending the submission, which each attempt would write to a log.
             None => find_home(shards, route.point, &mut nth).await.map_err(in_doubt)?.0,
         };
-        home = match attempt(shards, shard, &mut route, submit, encoded).await {
-            Ok(Attempt::Answered(shard, reply)) => return Ok((shard, reply)),
-            Ok(Attempt::Asked) => Some(shard),
-            Ok(Attempt::NotHome) => None,
-            Err(fault) => return Err(if is_first { fault } else { in_doubt(fault) }),
+        let reply = match replied.take() {
+            Some(reply) => reply,
+            None => (shards.propose(shard, at_home(&route, encoded).into()).await)
+                .map_err(|fault| if is_first { fault } else { in_doubt(fault) })?,
+        };
+        home = match reply {
+            Reply::Home(HomeReply::NotHome) => None,
+            Reply::Home(HomeReply::Ask(others)) => match ask(shards, others, &mut route, submit, encoded).await? {
+                Some(answer) => return Ok(answer),
+                None => Some(shard),
+            },
+            reply => return Ok((shard, reply)),
         };
         // A submission normally needs at most two attempts. With more, it races with moves or retries.
         if !std::mem::take(&mut is_first) {
@@ -42,24 +64,14 @@ fn in_doubt(fault: Fault) -> Fault {
     if fault.code == Code::Busy { Fault { code: Code::Unavailable, ..fault } } else { fault }
 }
 
-enum Attempt {
-    Answered(u16, Reply),
-    Asked,
-    NotHome,
-}
-
-async fn attempt(
+/// Returns the reply of a shard that knows the submission or its key. The others are noted in the route.
+async fn ask(
     shards: &impl Shards,
-    home: u16,
+    others: Rounds,
     route: &mut Route,
     submit: &Submit,
     encoded: &[u8],
-) -> Result<Attempt, Fault> {
-    let others = match shards.propose(home, at_home(route, encoded).into()).await? {
-        Reply::Home(HomeReply::NotHome) => return Ok(Attempt::NotHome),
-        Reply::Home(HomeReply::Ask(others)) => others,
-        reply => return Ok(Attempt::Answered(home, reply)),
-    };
+) -> Result<Option<(u16, Reply)>, Fault> {
     let mut duplicate = None;
     for (shard, round) in others {
         let (key, unless_waiting) = (submit.unique_key().cloned(), route.unless_waiting);
@@ -72,11 +84,11 @@ async fn attempt(
         };
         match propose(shards, shard, ask).await.map_err(in_doubt)? {
             Reply::Home(HomeReply::Unknown { round }) => drop(route.asked.insert(shard, round)),
-            reply @ Reply::Submitted { .. } => return Ok(Attempt::Answered(shard, reply)),
+            reply @ Reply::Submitted { .. } => return Ok(Some((shard, reply))),
             // Another shard may know that this is a repeat.
-            reply @ Reply::Duplicate { .. } => duplicate = Some(Attempt::Answered(shard, reply)),
+            reply @ Reply::Duplicate { .. } => duplicate = Some((shard, reply)),
             other => return Err(unexpected(&other)),
         }
     }
-    Ok(duplicate.unwrap_or(Attempt::Asked))
+    Ok(duplicate)
 }

@@ -153,7 +153,7 @@ impl ReadyJobs {
 
     fn update_throttles(&mut self, machine: &Machine, effects: &Effects, classes: &mut Vec<ClassId>) {
         let changed = || effects.tasks.chunk_by(|a, b| a == b).map(|same| same[0]);
-        for task in changed().filter_map(|seq| machine.task(seq)).filter(|task| task.max_running() > 0) {
+        for task in changed().filter_map(|seq| machine.limited_task(seq)) {
             self.throttles.entry(task.seq).or_insert_with(|| {
                 self.index.withdraw(task.seq);
                 Throttle::default()

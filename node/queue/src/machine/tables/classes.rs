@@ -10,7 +10,8 @@ use crate::records::effect::Effects;
 use bytes::Bytes;
 use moso_proto::JobState;
 use moso_proto::state::STATES;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 /// Only the key is stored, and it never changes.
@@ -38,7 +39,8 @@ impl Class {
 /// All classes of a shard. New classes get the lowest free number, so that all replicas choose the same.
 #[derive(Default)]
 pub struct ClassTable {
-    by_key: BTreeMap<Arc<ClassKey>, ClassId>,
+    /// A tree of the keys themselves would compare several texts at each step.
+    by_hash: BTreeSet<(u64, ClassId)>,
     classes: Vec<Option<Class>>,
     free: BTreeSet<u32>,
     marks: Marks<ClassId>,
@@ -46,14 +48,25 @@ pub struct ClassTable {
     named: Numbers,
 }
 
+/// The hash is neither stored nor used for an order, so replicas need not agree on it.
+fn hash(key: &ClassKey) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(key)
+}
+
 impl ClassTable {
+    fn id_of(&self, key: &ClassKey) -> Option<ClassId> {
+        let hash = hash(key);
+        let alike = self.by_hash.range((hash, ClassId(0))..).take_while(|(other, _)| *other == hash);
+        alike.map(|(_, id)| *id).find(|id| *self.get(*id).key == *key)
+    }
+
     /// Finds or creates a class, and counts one more reference. `None`: the table is full.
     pub(crate) fn intern(&mut self, key: &ClassKey) -> Option<ClassId> {
-        if let Some(&id) = self.by_key.get(key) {
+        if let Some(id) = self.id_of(key) {
             self.get_mut(id).refs += 1;
             return Some(id);
         }
-        if self.by_key.len() >= CLASSES_MAX {
+        if self.by_hash.len() >= CLASSES_MAX {
             return None;
         }
         let id = ClassId(self.free.pop_first().unwrap_or(self.classes.len() as u32));
@@ -64,16 +77,16 @@ impl ClassTable {
 
     /// Whether there is room for all these classes, some of which may already exist.
     pub fn has_room_for<'a>(&self, keys: impl Iterator<Item = &'a ClassKey>) -> bool {
-        if keys.size_hint().1.is_some_and(|most| self.by_key.len() + most <= CLASSES_MAX) {
+        if keys.size_hint().1.is_some_and(|most| self.by_hash.len() + most <= CLASSES_MAX) {
             return true;
         }
-        let new: BTreeSet<&ClassKey> = keys.filter(|key| !self.by_key.contains_key(*key)).collect();
-        self.by_key.len() + new.len() <= CLASSES_MAX
+        let new: BTreeSet<&ClassKey> = keys.filter(|key| self.id_of(key).is_none()).collect();
+        self.by_hash.len() + new.len() <= CLASSES_MAX
     }
 
     /// Whether this class exists, or half of the table is free.
     pub(crate) fn can_spare(&self, key: &ClassKey) -> bool {
-        self.by_key.len() < CLASSES_MAX / 2 || self.by_key.contains_key(key)
+        self.by_hash.len() < CLASSES_MAX / 2 || self.id_of(key).is_some()
     }
 
     pub(crate) fn retain(&mut self, id: ClassId) {
@@ -89,7 +102,7 @@ impl ClassTable {
         }
         let class = self.classes[id.0 as usize].take().expect("a released class exists");
         debug_assert!(class.counts.iter().all(|&n| n == 0), "a class without references has no jobs");
-        self.by_key.remove(&class.key);
+        self.by_hash.remove(&(hash(&class.key), id));
         self.free.insert(id.0);
         self.marks.add(id);
     }
@@ -103,7 +116,7 @@ impl ClassTable {
         let mut get = Get::new(bytes, "class record");
         let key = ClassKey::decode(&mut get)?;
         get.end()?;
-        if id.0 as usize >= CLASSES_MAX || self.find(id).is_some() || self.by_key.contains_key(&key) {
+        if id.0 as usize >= CLASSES_MAX || self.find(id).is_some() || self.id_of(&key).is_some() {
             return Err(get.damaged());
         }
         self.insert(id, key, 0);
@@ -121,9 +134,8 @@ impl ClassTable {
         }
         self.named =
             Numbers { queue: self.named.queue.max(key.queue).max(key.avoid), share: self.named.share.max(key.share) };
-        let key = Arc::new(key);
-        self.by_key.insert(key.clone(), id);
-        self.classes[at] = Some(Class { key, refs, counts: [0; STATES] });
+        self.by_hash.insert((hash(&key), id));
+        self.classes[at] = Some(Class { key: Arc::new(key), refs, counts: [0; STATES] });
     }
 
     /// The highest numbers of a queue and a share that this replica has seen.
@@ -150,7 +162,7 @@ impl ClassTable {
 
     /// In the order of their numbers.
     pub fn count(&self) -> usize {
-        self.by_key.len()
+        self.by_hash.len()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (ClassId, &Class)> {
@@ -163,7 +175,7 @@ impl ClassTable {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.classes.len() * size_of::<Class>() + self.by_key.len() * (size_of::<ClassKey>() + 160)
+        self.classes.len() * size_of::<Class>() + self.by_hash.len() * (size_of::<ClassKey>() + 160)
     }
 }
 

@@ -1,8 +1,8 @@
 //! The table of live tasks.
 //!
-//! A task with a single job is kept in a [compact form](Single), from which its record is derived for each reader. A
-//! command that changes such a task gets a whole record, which is made compact again at the end of the entry. The form
-//! is not part of the replicated state.
+//! A task with a single job is kept in a [compact form](Single), from which its record is derived for each reader. It has
+//! that form from its submission to its end. Only a command that changes the task itself gets a whole record, which is
+//! made compact again at the end of the entry. The form is not part of the replicated state.
 
 use super::paged::Paged;
 use super::{Marks, Tallies};
@@ -128,6 +128,27 @@ impl Tasks {
         self.singles.records.get(seq).map(|single| Cow::Owned(single.task(seq)))
     }
 
+    /// # Panics
+    /// If the task is not live.
+    pub fn created_ms(&self, seq: u64) -> u64 {
+        let single = self.singles.records.get(seq).map(Single::created_ms);
+        single.unwrap_or_else(|| self.live(seq).created_ms)
+    }
+
+    /// Whether the task is live and limits its running jobs.
+    pub fn is_limited(&self, seq: u64) -> bool {
+        let single = || self.singles.records.get(seq).map(|single| single.spec.max_running);
+        self.whole(seq).map(Task::max_running).or_else(single).is_some_and(|jobs| jobs > 0)
+    }
+
+    /// Whether this is a plain task in the table whose jobs have all ended.
+    pub fn is_over(&self, seq: u64) -> bool {
+        match self.whole(seq) {
+            Some(task) => !task.is_live() && task.role.is_none(),
+            None => self.singles.records.get(seq).and_then(|single| single.state).is_some_and(JobState::is_final),
+        }
+    }
+
     pub fn with_job(&self, job: u64) -> Option<Cow<'_, Task>> {
         let whole = || self.whole_in(0..job).next_back().filter(|task| task.position(job).is_some());
         self.single(job.checked_sub(1)?).or_else(|| whole().map(Cow::Borrowed))
@@ -198,7 +219,10 @@ impl Tasks {
         if let Some(key) = task.unique_key() {
             self.by_key.insert(hashed(key), task.seq);
         }
-        self.whole.insert(task.seq, Box::new(task));
+        match task.fits_single() {
+            true => self.singles.insert(task),
+            false => drop(self.whole.insert(task.seq, Box::new(task))),
+        }
     }
 
     /// The live task that has this key.
@@ -237,9 +261,7 @@ impl Tasks {
     }
 
     pub fn load(&mut self, task: Task, _: Loading) {
-        let seq = task.seq;
         self.add(task);
-        self.compact(seq);
     }
 
     /// Counts a job that was loaded. Its task must have been loaded before.

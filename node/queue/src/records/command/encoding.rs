@@ -6,6 +6,9 @@
 mod actions;
 mod changes;
 mod results;
+mod together;
+
+pub use together::{encode_all, submissions_in};
 
 use self::actions::{get_target, put_target};
 use self::results::{get_result, put_result};
@@ -53,6 +56,7 @@ const UNLESS_WAITING: u8 = 34;
 /// A route and a whole submission follow.
 const AT_HOME: u8 = 35;
 const HOME: u8 = 36;
+const SUBMIT_ALL: u8 = 37;
 
 impl Command {
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -147,6 +151,7 @@ impl Command {
                 put_route(out, &routed.route);
                 encode_submit(&routed.submit, out);
             }
+            Command::SubmitAll(all) => encode_all(all.iter(), out),
             Command::Home(command) => put_value(out, HOME, command),
             Command::Progress(all) => put_value(out, PROGRESS, all),
             Command::Schedule(command) => put_value(out, SCHEDULE, command),
@@ -203,6 +208,7 @@ impl Command {
                 let route = get_route(&mut get)?;
                 Command::SubmitAtHome(Box::new(HomeSubmit { route, submit: get_submit(get.u8()?, &mut get)? }))
             }
+            SUBMIT_ALL => Command::SubmitAll(together::decode(&mut get)?),
             HOME => Command::Home(decode_value(&get.bytes()?, "command")?),
             PROGRESS => Command::Progress(decode_value(&get.bytes()?, "command")?),
             SCHEDULE => Command::Schedule(decode_value(&get.bytes()?, "command")?),
@@ -227,9 +233,8 @@ impl Command {
 /// Whether the command adds work or data, so that it is the first to be turned away.
 pub fn is_submission(encoded: &[u8]) -> bool {
     match encoded {
-        [SUBMIT | SUBMIT_PLAN | SUBMIT_ORIGIN | EXTEND | SUBMIT_WORKFLOW | CHUNK | UNLESS_WAITING | AT_HOME, ..] => {
-            true
-        }
+        [SUBMIT | SUBMIT_PLAN | SUBMIT_ORIGIN | SUBMIT_WORKFLOW | UNLESS_WAITING | AT_HOME | SUBMIT_ALL, ..] => true,
+        [EXTEND | CHUNK, ..] => true,
         // The value follows its length and format. It starts with the owner, the name and the variant of the change, of
         // which `Put` is the first. Decoding the rest would copy the template.
         [SCHEDULE, _, _, _, _, _, value @ ..] => {
@@ -252,14 +257,22 @@ pub fn is_action(encoded: &[u8]) -> bool {
 }
 
 pub fn encode_submit(submit: &Submit, out: &mut Vec<u8>) {
-    layout::submit::encode(submit, out);
+    put_submit(submit, true, out);
+}
+
+fn put_submit(submit: &Submit, has_spec: bool, out: &mut Vec<u8>) {
+    layout::submit::encode(submit, has_spec, out);
     if let Some(plan) = submit.plan.as_deref() {
         tagged::encode(plan, out);
     }
 }
 
 fn get_submit(kind: u8, get: &mut Get) -> Result<Submit, Error> {
-    let mut submit = layout::submit::decode(kind, get)?;
+    get_submit_like(kind, None, get)
+}
+
+fn get_submit_like(kind: u8, like: Option<&Submit>, get: &mut Get) -> Result<Submit, Error> {
+    let mut submit = layout::submit::decode(kind, like, get)?;
     if let Some(plan) = submit.plan.as_deref_mut() {
         tagged::decode(plan, get)?;
     }

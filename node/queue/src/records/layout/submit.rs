@@ -13,13 +13,14 @@ pub const SUBMIT_PLAN: u8 = 13;
 /// A submission whose other fields are followed by an origin, and optionally by a plan.
 pub const SUBMIT_ORIGIN: u8 = 28;
 
-pub fn encode(submit: &Submit, out: &mut Vec<u8>) {
+/// Without `has_spec`, the [specification](Submit::is_like) is left out.
+pub fn encode(submit: &Submit, has_spec: bool, out: &mut Vec<u8>) {
     out.put_u8(match (&submit.origin, &submit.plan) {
         (Some(_), _) => SUBMIT_ORIGIN,
         (None, Some(_)) => SUBMIT_PLAN,
         (None, None) => SUBMIT,
     });
-    submit.encode(out);
+    submit.encode(has_spec, out);
     if let Some(origin) = &submit.origin {
         out.put_bytes(&encode_value(origin));
         out.put_u8(submit.plan.is_some().into());
@@ -39,40 +40,52 @@ pub fn set_backoff(encoded: &mut Vec<u8>, submit: &Submit, wait_ms: u32) {
     encoded[at..at + 4].copy_from_slice(&wait_ms.to_le_bytes());
 }
 
-pub fn decode(kind: u8, get: &mut Get) -> Result<Submit, Error> {
-    let submit = Submit::decode(get)?;
-    match kind {
-        SUBMIT => Ok(submit),
-        SUBMIT_PLAN => Ok(Submit { plan: Some(Box::new(Plan::decode(get)?)), ..submit }),
+/// `like` provides the specification if that was left out.
+pub fn decode(kind: u8, like: Option<&Submit>, get: &mut Get) -> Result<Submit, Error> {
+    let mut submit = Submit::decode(like, get)?;
+    let has_plan = match kind {
+        SUBMIT => false,
+        SUBMIT_PLAN => true,
         SUBMIT_ORIGIN => {
-            let origin = Some(decode_value(&get.bytes()?, "command")?);
-            let plan = if get.bool()? { Some(Box::new(Plan::decode(get)?)) } else { None };
-            Ok(Submit { plan, origin, ..submit })
+            submit.origin = Some(decode_value(&get.bytes()?, "command")?);
+            get.bool()?
         }
-        _ => Err(get.damaged()),
+        _ => return Err(get.damaged()),
+    };
+    if has_plan {
+        submit.plan = Some(Box::new(Plan::decode(get)?));
     }
+    Ok(submit)
+}
+
+fn get_retry(get: &mut Get) -> Result<RetryPolicy, Error> {
+    Ok(RetryPolicy {
+        max_attempts: get.u32()?,
+        backoff_initial_ms: get.u32()?,
+        backoff_factor_milli: get.u32()?,
+        backoff_ceiling_ms: get.u32()?,
+    })
 }
 
 impl Submit {
-    fn encode(&self, out: &mut Vec<u8>) {
+    fn encode(&self, has_spec: bool, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.submission);
         out.put_u64(self.content);
-        out.put_str(&self.name);
-        self.class.encode(out);
-        out.put_i32(self.priority);
-        for number in [
-            self.retry.max_attempts,
-            self.retry.backoff_initial_ms,
-            self.retry.backoff_factor_milli,
-            self.retry.backoff_ceiling_ms,
-        ] {
-            out.put_u32(number);
+        if has_spec {
+            out.put_str(&self.name);
+            self.class.encode(out);
+            out.put_i32(self.priority);
+            let RetryPolicy { max_attempts, backoff_initial_ms, backoff_factor_milli, backoff_ceiling_ms } = self.retry;
+            let retry = [max_attempts, backoff_initial_ms, backoff_factor_milli, backoff_ceiling_ms];
+            out.extend_from_slice(retry.map(u32::to_le_bytes).as_flattened());
         }
         out.put_u64(self.not_before_ms);
         out.put_u64(self.expires_at_ms);
-        flags::put(out, [self.run_dependents, self.allows_overlap], self.max_running);
-        out.put_u32(self.max_failed);
-        out.put_str(&self.body_type);
+        if has_spec {
+            flags::put(out, [self.run_dependents, self.allows_overlap], self.max_running);
+            out.put_u32(self.max_failed);
+            out.put_str(&self.body_type);
+        }
         out.put_bytes(&self.body);
         out.put_u32(self.array);
         out.put_u32(self.jobs.len() as u32);
@@ -94,20 +107,22 @@ impl Submit {
         }
     }
 
-    fn decode(get: &mut Get) -> Result<Self, Error> {
-        let submission = get.id128()?;
-        let (content, name) = (get.u64()?, get.str()?);
-        let class = ClassKey::decode(get)?;
-        let priority = get.i32()?;
-        let retry = RetryPolicy {
-            max_attempts: get.u32()?,
-            backoff_initial_ms: get.u32()?,
-            backoff_factor_milli: get.u32()?,
-            backoff_ceiling_ms: get.u32()?,
+    fn decode(like: Option<&Submit>, get: &mut Get) -> Result<Self, Error> {
+        let (submission, content) = (get.id128()?, get.u64()?);
+        let (name, class, priority, retry) = match like {
+            Some(like) => (like.name.clone(), like.class.clone(), like.priority, like.retry),
+            None => (get.shared_str()?, ClassKey::decode(get)?, get.i32()?, get_retry(get)?),
         };
         let (not_before_ms, expires_at_ms) = (get.u64()?, get.u64()?);
-        let (([run_dependents, allows_overlap], max_running), max_failed) = (flags::get(get)?, get.u32()?);
-        let (body_type, body, array) = (get.str()?, get.bytes()?, get.u32()?);
+        let (([run_dependents, allows_overlap], max_running), max_failed, body_type) = match like {
+            Some(like) => (
+                ([like.run_dependents, like.allows_overlap], like.max_running),
+                like.max_failed,
+                like.body_type.clone(),
+            ),
+            None => (flags::get(get)?, get.u32()?, get.shared_str()?),
+        };
+        let (body, array) = (get.bytes()?, get.u32()?);
         let count = get.count(5)?;
         let mut jobs = Vec::with_capacity(count);
         for _ in 0..count {

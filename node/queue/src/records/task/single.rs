@@ -15,7 +15,7 @@ pub(crate) struct Spec {
     retry: RetryPolicy,
     run_dependents: bool,
     allows_overlap: bool,
-    max_running: u32,
+    pub max_running: u32,
     max_failed: u32,
     rest_state: JobState,
     name: Arc<str>,
@@ -31,7 +31,8 @@ struct Extras {
 
 pub(crate) struct Single {
     pub spec: Arc<Spec>,
-    created_ms: u64,
+    /// Little endian. The eighth byte is that of `state`.
+    created_ms: [u8; 7],
     not_before_ms: u64,
     submission: [u8; 16],
     extras: Option<Box<Extras>>,
@@ -40,13 +41,14 @@ pub(crate) struct Single {
 }
 
 // Each replica holds millions of these, so they must not grow by accident.
-const _: () = assert!(size_of::<Single>() <= 56);
+const _: () = assert!(size_of::<Single>() <= 48);
 
 impl Task {
     pub(crate) fn fits_single(&self) -> bool {
         let is_plain = !self.array && self.room == 0 && self.plan.is_none() && self.role.is_none();
         let has_nothing_else = self.rest.is_empty() && self.rest_end.is_none() && self.deps.is_none();
-        self.jobs == 1 && is_plain && has_nothing_else && self.ended_ms == 0 && self.counts.iter().sum::<u32>() <= 1
+        let has_usual_times = self.ended_ms == 0 && self.created_ms < 1 << 56;
+        self.jobs == 1 && is_plain && has_nothing_else && has_usual_times && self.counts.iter().sum::<u32>() <= 1
     }
 }
 
@@ -109,7 +111,14 @@ impl Single {
         let extras = Extras { origin: origin.map(|origin| *origin), expires_at_ms };
         let extras = (extras != Extras::default()).then(|| Box::new(extras));
         let state = JobState::ALL.into_iter().find(|state| counts[*state as usize] > 0);
+        let [created_ms @ .., _] = created_ms.to_le_bytes();
         Single { spec: share(spec), created_ms, not_before_ms, submission, extras, state }
+    }
+
+    pub fn created_ms(&self) -> u64 {
+        let mut bytes = [0; 8];
+        bytes[..7].copy_from_slice(&self.created_ms);
+        u64::from_le_bytes(bytes)
     }
 
     pub fn task(&self, seq: u64) -> Task {
@@ -121,7 +130,7 @@ impl Single {
             name: spec.name.clone(),
             class: spec.class,
             priority: spec.priority,
-            created_ms: self.created_ms,
+            created_ms: self.created_ms(),
             ended_ms: 0,
             not_before_ms: self.not_before_ms,
             expires_at_ms: self.extras.as_ref().map_or(0, |extras| extras.expires_at_ms),

@@ -7,6 +7,7 @@ use crate::serve::api::fingerprint;
 use crate::serve::gate::{Held, share};
 use crate::serve::status::invalid;
 use crate::shared_state::Counters;
+use bytes::Bytes;
 use moso_proto::homes::{point_of_key, point_of_submission, position};
 use moso_proto::id::{named_shard, shard_of_submission};
 use moso_proto::object::kind;
@@ -17,7 +18,7 @@ use moso_queue::leader::admission::{Prerequisites, TaskExtras, admit, check, ste
 use moso_queue::leader::homes;
 use moso_queue::leader::rights::Principal;
 use moso_queue::meta::MetaView;
-use moso_queue::records::command::{Reply, Submit};
+use moso_queue::records::command::{Addressed, Reply, Submit, content_of};
 use moso_queue::records::home::Route;
 use prost::Message as _;
 use std::sync::Arc;
@@ -32,20 +33,29 @@ fn destination(request: &v1::SubmitRequest) -> Result<(u64, bool), Fault> {
     })
 }
 
-/// Commits a plain task in the shard that its ID names, or else at its home.
-async fn deliver(
-    router: &Router,
-    named: Option<ShardId>,
-    route: Route,
-    submit: &Submit,
-    command: Vec<u8>,
-) -> Result<(ShardId, Reply), Fault> {
-    match named {
-        Some(shard) => Ok((shard, router.submit(shard.0, command.into()).await?)),
-        None => {
-            Box::pin(homes::submit(router, route, submit, &command)).await.map(|(shard, reply)| (ShardId(shard), reply))
+/// A plain task that has passed all checks, and was charged to its owner.
+pub(super) struct Admitted {
+    pub task: Addressed,
+    /// The shard that its ID names, or else its home. `None`: the home is moving.
+    pub shard: Option<u16>,
+    /// The task as a command of its own.
+    pub command: Bytes,
+    /// The stored files that its jobs read.
+    files: Vec<String>,
+    _reserved: (OwnedSemaphorePermit, Held),
+}
+
+/// Commits a plain task. `first` is the reply of its shard, if it was already sent there together with others.
+async fn deliver(router: &Router, admitted: &Admitted, first: Option<Reply>) -> Result<(ShardId, Reply), Fault> {
+    let Admitted { task: Addressed { route, submit }, shard, command, .. } = admitted;
+    let (shard, reply) = match (route, *shard) {
+        (None, Some(shard)) => (shard, router.submit(shard, command.clone()).await?),
+        _ => {
+            let route = route.clone().unwrap_or_default();
+            Box::pin(homes::submit_after(router, shard.zip(first), route, submit, command)).await?
         }
-    }
+    };
+    Ok((ShardId(shard), reply))
 }
 
 impl JobsApi {
@@ -65,18 +75,32 @@ impl JobsApi {
     pub(crate) async fn submit_request(
         &self,
         who: &Principal,
-        mut request: v1::SubmitRequest,
+        request: v1::SubmitRequest,
     ) -> Result<v1::SubmitReply, Fault> {
         if request.used_steps().is_some() {
             return Box::pin(self.submit_workflow(who, request, TaskExtras::default())).await;
         }
+        let mut admitted = self.admit_plain(who, request).await?;
+        let files = std::mem::take(&mut admitted.files);
+        if files.is_empty() {
+            return self.commit(&admitted, None).await;
+        }
+        let (router, admitted) = (self.router.clone(), Arc::new(admitted));
+        let sent = admitted.clone();
+        let delivery = Box::pin(async move { deliver(&router, &sent, None).await });
+        let (shard, reply) = self.submit_with_files(delivery, files).await?;
+        self.committed(&admitted, shard, reply)
+    }
+
+    pub(super) async fn admit_plain(&self, who: &Principal, mut request: v1::SubmitRequest) -> Result<Admitted, Fault> {
         let _reserved = self.reserve(request.encoded_len())?;
         let (point, named) = destination(&request)?;
         let named = if named { Some(self.shard_of_submission(&request.submission_id).await?) } else { None };
         let meta = self.fetch_prerequisites(who, &request).await?;
         let files = request.task.as_mut().map(|spec| std::mem::take(&mut spec.files)).unwrap_or_default();
         let names_backoff = request.task.as_ref().and_then(|spec| spec.retry?.backoff_initial_ms).is_some();
-        let route = Route { point, unless_waiting: request.unless_waiting, ..Route::default() };
+        let route =
+            named.is_none().then(|| Route { point, unless_waiting: request.unless_waiting, ..Route::default() });
         let mut submit = admit(request, self.facts(who, &meta)).map_err(|why| self.rejected(who, why))?;
         self.check_dependencies(&submit).await?;
         self.check_shard_capacity(named.unwrap_or_else(|| ShardId(meta.homes().of(position(point)))), &meta)?;
@@ -90,17 +114,32 @@ impl JobsApi {
         } else {
             fingerprint::encode_with_default_backoff(&mut submit)
         };
+        submit.content = content_of(&command);
         self.router.node_state.load.note_submission(position(point), submit.count());
-        let (shard, reply) = match files.is_empty() {
-            true => deliver(&self.router, named, route, &submit, command).await?,
-            false => {
-                let (router, submit) = (self.router.clone(), submit.clone());
-                let delivery = async move { deliver(&router, named, route, &submit, command).await };
-                self.submit_with_files(Box::pin(delivery), files).await?
+        let shard = named.map(|shard| shard.0).or_else(|| meta.homes().serving(position(point)));
+        Ok(Admitted { task: Addressed { route, submit }, shard, command: command.into(), files, _reserved })
+    }
+
+    /// `first` is as in [`deliver`].
+    pub(super) async fn commit(&self, admitted: &Admitted, first: Option<Reply>) -> Result<v1::SubmitReply, Fault> {
+        let (shard, reply) = deliver(&self.router, admitted, first).await?;
+        self.committed(admitted, shard, reply)
+    }
+
+    /// Turns a shard's final reply into the client's.
+    pub(super) fn committed(
+        &self,
+        admitted: &Admitted,
+        shard: ShardId,
+        reply: Reply,
+    ) -> Result<v1::SubmitReply, Fault> {
+        let submit = &admitted.task.submit;
+        match reply {
+            Reply::Refused(refusal) => return Err(refusal.into()),
+            Reply::Duplicate { .. } => {
+                self.refund(&self.meta(), (&submit.class.owner, &submit.class.group), submit.count());
             }
-        };
-        if matches!(reply, Reply::Duplicate { .. }) {
-            self.refund(&meta, (&submit.class.owner, &submit.class.group), submit.count());
+            _ => {}
         }
         self.submitted(shard, reply)
     }
