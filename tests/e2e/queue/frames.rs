@@ -69,7 +69,7 @@ async fn a_large_frame_is_recognised_after_its_home_has_split() {
     cluster.queue("Q").await;
     cluster.set_homes("Q", &[1]).await;
     let make = |nth: usize| {
-        let task = if nth % 2 == 0 { keyed(&nth.to_string()) } else { task("Q") };
+        let task = if nth.is_multiple_of(2) { keyed(&nth.to_string()) } else { task("Q") };
         request(cluster.client.submission_id(), task, &format!("{nth:1000}"))
     };
     let requests: Vec<_> = (0..200).map(make).collect();
