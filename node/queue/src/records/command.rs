@@ -17,8 +17,9 @@ use bytes::Bytes;
 use moso_proto::{Code, JobState};
 use serde::{Deserialize, Serialize};
 
+pub use super::home::Addressed;
 pub use super::layout::submit::set_backoff;
-pub use super::submit::{Addressed, Submit, SubmitJob};
+pub use super::submit::{Submit, SubmitJob};
 pub use encoding::{
     at_home, content_of, encode_all, encode_submit, has_results, is_action, is_chunk, is_submission, set_content,
     submissions_in,

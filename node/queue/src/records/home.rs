@@ -112,6 +112,14 @@ impl Stored for Claim {
     }
 }
 
+/// A plain task on its way to a shard.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Addressed {
+    /// `None`: its ID names the shard. Otherwise only the home of the route's point accepts it.
+    pub route: Option<Route>,
+    pub submit: Submit,
+}
+
 /// A submission that only the home of its point accepts.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HomeSubmit {

@@ -1,7 +1,6 @@
 //! The description of a new task and its jobs.
 
 use super::class::ClassKey;
-use super::home::Route;
 use super::origin::{Origin, UniqueKey};
 use super::plan::Plan;
 use crate::base::hash::mix;
@@ -71,14 +70,6 @@ impl Submit {
     pub fn count(&self) -> u32 {
         if self.array > 0 { self.array } else { self.jobs.len() as u32 }
     }
-}
-
-/// A plain task on its way to a shard.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Addressed {
-    /// `None`: its ID names the shard. Otherwise only the home of the route's point accepts it.
-    pub route: Option<Route>,
-    pub submit: Submit,
 }
 
 /// How often and when to retry failed or lost attempts. Times in ms.

@@ -10,7 +10,8 @@
 use super::{AT_HOME, SUBMIT_ALL, get_route, get_submit_like, put_route, put_submit};
 use crate::base::codec::{Get, Put};
 use crate::base::error::Error;
-use crate::records::submit::{Addressed, Submit};
+use crate::records::home::Addressed;
+use crate::records::submit::Submit;
 
 /// The size of a submission without its specification, route and jobs.
 const BYTES_MIN: usize = 57;
