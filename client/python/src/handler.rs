@@ -1,29 +1,32 @@
 //! The handler of typed jobs. It passes each job to Python and waits for the answer.
 
 use crate::error::Failure;
-use crate::events::Events;
 use crate::options::duration;
 use crate::queue::Json;
 use crate::request::Request;
 use crate::runtime::within;
 use crate::trace::TraceContext;
-use crate::worker::{Event, Leased};
 use moso_client::JobError;
 use pyo3::prelude::*;
 use serde_json::value::RawValue;
-use std::sync::Arc;
 use tokio::sync::mpsc;
 
 type Answer = Result<Box<RawValue>, JobError>;
 
-pub async fn handle(payload: Json, context: moso_client::Context, events: Arc<Events<Event>>) -> Answer {
+/// Passes the job to `start`, and its ID and attempt to `stop` if it must stop.
+pub async fn handle(
+    payload: Json,
+    context: moso_client::Context,
+    start: impl FnOnce(TypedJob),
+    stop: impl FnOnce(u64, u32),
+) -> Answer {
     let (answer, mut answers) = mpsc::channel(1);
-    events.add(Event::Started(Leased::Typed(TypedJob { payload, context: context.clone(), answer })));
+    start(TypedJob { payload, context: context.clone(), answer });
     let answer = tokio::select! {
         biased;
         answer = answers.recv() => answer,
         () = context.cancelled() => {
-            events.add(Event::Stopped(context.job_id(), context.attempt()));
+            stop(context.job_id(), context.attempt());
             // The job keeps its slot and its lease until a thread has returned, or a coroutine has cleaned up.
             answers.recv().await
         }

@@ -212,7 +212,11 @@ impl Worker {
         let events = Arc::new(Events::new()?);
         let add = |worker: TypedWorker, kind: &String| {
             let events = events.clone();
-            worker.handle_as(kind, move |payload, context| handler::handle(payload, context, events.clone()))
+            worker.handle_as(kind, move |payload, context| {
+                let (starts, stops) = (events.clone(), events.clone());
+                let start = move |job| starts.add(Event::Started(Leased::Typed(job)));
+                handler::handle(payload, context, start, move |id, attempt| stops.add(Event::Stopped(id, attempt)))
+            })
         };
         let worker = client.get(py)?.queue(queue).worker().configure(Settings::read(settings, Vec::new())?);
         let worker = kinds.iter().fold(worker, add);
