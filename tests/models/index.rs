@@ -121,6 +121,22 @@ fn removing_a_level_loses_nothing() {
     });
 }
 
+/// A run of single jobs is closed, and removed by a popper, while the writer begins the next.
+#[test]
+fn closing_a_run_loses_nothing() {
+    // These are single jobs of one class and priority. The fourth is too far from the others to share their run.
+    const SEQS: [u64; 5] = [1, 7, 13, (6 << 32) + 1, (6 << 32) + 7];
+    orders(4_000, || {
+        let index = Arc::new(ReadyIndex::default());
+        SEQS[..2].iter().for_each(|seq| push(&index, *seq));
+        let popper = beside(&index, |index| (0..4).flat_map(|_| pop(index, 1, false)).collect::<Vec<_>>());
+        SEQS[2..].iter().for_each(|seq| push(&index, *seq));
+        let mut seqs: Vec<u64> = popper.join().unwrap().iter().map(|popped| popped.seq).collect();
+        seqs.extend(rest(&index));
+        assert_eq!(seqs, SEQS);
+    });
+}
+
 /// Two poppers, which are told of each push in turn, and pop once each time. Returns how many jobs each pop gave, and
 /// how many are left.
 fn told(by_age: [bool; 2]) -> (Vec<usize>, u64) {

@@ -3,7 +3,8 @@
 use super::super::sync::{ArcSwap, AtomicI64, AtomicU64, Ordering, SkipMap};
 use super::super::withheld::Withheld;
 use super::super::{ClassId, ClassKey};
-use super::line::{Head, Line};
+use super::head::Head;
+use super::line::Line;
 use std::cmp::Reverse;
 use std::sync::Arc;
 

@@ -12,8 +12,10 @@
 use super::super::Rank;
 use super::super::sync::{AtomicI64, AtomicU64, Ordering, SegQueue, SkipMap};
 use super::super::withheld::Withheld;
+use super::head::Head;
+use super::runs::{Runs, Single};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// A line with this many places is too long to be searched for empty tasks every second.
 const LONG_LINE_PLACES: usize = 64;
@@ -28,14 +30,6 @@ pub struct Position {
     pub rank: Rank,
     /// The jobs were taken but not started, so they precede the rest of their task.
     pub is_returned: bool,
-}
-
-/// The first task or job in a line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Head {
-    pub due_ms: u64,
-    pub seq: u64,
-    pub submitted_ms: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,6 +79,8 @@ impl TaskJobs {
 pub(super) struct Line {
     /// A place without a task is a single job, which belongs to the thread that removes it.
     places: SkipMap<Place, Option<Arc<TaskJobs>>>,
+    /// The other single jobs. The line is these and `places` merged. Many lines never have two jobs, and need none.
+    runs: OnceLock<Box<Runs>>,
     tasks: SkipMap<u64, Arc<TaskJobs>>,
     tickets: AtomicU64,
     /// The number of tasks that the last search for empty ones has left.
@@ -96,7 +92,7 @@ impl Line {
     pub fn add(&self, position: Position, seqs: impl ExactSizeIterator<Item = u64>) {
         let Position { task, submitted_ms, due_ms, rank, is_returned } = position;
         let Some(seq) = task else {
-            return seqs.for_each(|seq| self.place(Head { due_ms, seq, submitted_ms }, None));
+            return seqs.for_each(|seq| self.add_single(Head { due_ms, seq, submitted_ms }));
         };
         let entry = self.tasks.get(&seq).unwrap_or_else(|| self.tasks.insert(seq, TaskJobs::new(rank)));
         let task = entry.value();
@@ -106,6 +102,17 @@ impl Line {
         if was_empty || is_returned && due_ms < task.due_ms.load(Ordering::Relaxed) {
             self.place(Head { due_ms, seq, submitted_ms }, Some(task));
         }
+    }
+
+    fn add_single(&self, head: Head) {
+        let runs = self.runs.get().or_else(|| self.places.back().map(|_| self.runs.get_or_init(Box::default)));
+        if !runs.is_some_and(|runs| runs.push(head)) {
+            self.place(head, None);
+        }
+    }
+
+    fn in_runs(&self) -> impl Iterator<Item = Single> {
+        self.runs.get().into_iter().flat_map(|runs| runs.iter())
     }
 
     fn place(&self, head: Head, task: Option<&Arc<TaskJobs>>) {
@@ -118,6 +125,10 @@ impl Line {
     }
 
     pub fn head(&self) -> Option<Head> {
+        self.first_place().into_iter().chain(self.in_runs().next().map(|single| single.head)).min()
+    }
+
+    fn first_place(&self) -> Option<Head> {
         loop {
             let first = self.places.iter().next()?;
             if !first.value().as_ref().is_some_and(|task| task.has_left(first.key())) {
@@ -130,17 +141,20 @@ impl Line {
     pub fn has_other_than(&self, withheld: &Withheld) -> bool {
         let is_current =
             |place: &Place, task: &Option<Arc<TaskJobs>>| task.as_ref().is_none_or(|task| !task.has_left(place));
-        self.places
-            .iter()
-            .any(|place| !withheld.contains(place.key().head.seq) && is_current(place.key(), place.value()))
+        let mut places = self.places.iter();
+        self.in_runs().any(|single| !withheld.contains(single.head.seq))
+            || places.any(|place| !withheld.contains(place.key().head.seq) && is_current(place.key(), place.value()))
     }
 
     pub fn nth_due_ms(&self, nth: usize) -> Option<u64> {
-        self.places.iter().nth(nth).map(|place| place.key().head.due_ms)
+        let mut places = self.places.iter().map(|place| place.key().head.due_ms).peekable();
+        let mut singles = self.in_runs().map(|single| single.head.due_ms).peekable();
+        let next = || singles.next_if(|own| places.peek().is_none_or(|other| own < other)).or_else(|| places.next());
+        std::iter::from_fn(next).nth(nth)
     }
 
     pub fn last_due_ms(&self) -> Option<u64> {
-        self.places.back().map(|last| last.key().head.due_ms)
+        self.places.back().map(|last| last.key().head.due_ms).max(self.runs.get().and_then(|runs| runs.last_due_ms()))
     }
 
     /// Takes up to `max` jobs that are due by `until_ms`. Passes each to `taken`, with the due time that its task must
@@ -153,18 +167,19 @@ impl Line {
         withheld: &Withheld,
         mut taken: impl FnMut(u64, u64),
     ) {
-        let mut places = self.places.iter();
-        while max > 0
-            && let Some(entry) = places.next().filter(|entry| entry.key().head.due_ms <= until_ms)
-        {
-            let head = entry.key().head;
+        let (mut places, mut singles) = (self.places.iter().peekable(), self.in_runs().peekable());
+        while max > 0 {
+            let single = singles.next_if(|single| places.peek().is_none_or(|place| single.head < place.key().head));
+            let entry = places.next_if(|_| single.is_none());
+            let head = single.as_ref().map(|single| single.head).or(entry.as_ref().map(|entry| entry.key().head));
+            let Some(head) = head.filter(|head| head.due_ms <= until_ms) else { return };
             if withheld.contains(head.seq) {
                 // The time limit was chosen for this task. The next one gets its turn, or it would starve behind it.
                 until_ms = u64::MAX;
                 continue;
             }
-            let Some(task) = entry.value() else {
-                if entry.remove() {
+            let Some((entry, task)) = entry.as_ref().and_then(|entry| Some((entry, entry.value().as_ref()?))) else {
+                if single.is_some_and(|single| single.remove()) || entry.is_some_and(|entry| entry.remove()) {
                     taken(head.seq, head.due_ms);
                     max -= 1;
                 }
@@ -184,7 +199,7 @@ impl Line {
             if task.has_left(entry.key()) {
                 entry.remove();
                 // A returned job may have moved the task forward.
-                places = self.places.iter();
+                places = self.places.iter().peekable();
             }
         }
     }
@@ -203,7 +218,8 @@ impl Line {
     pub fn withdraw_singles(&self, seqs: &Range<u64>) -> i64 {
         let singles =
             self.places.iter().filter(|place| place.value().is_none() && seqs.contains(&place.key().head.seq));
-        singles.filter(|place| place.remove()).count() as i64
+        let in_runs = self.in_runs().filter(|single| seqs.contains(&single.head.seq) && single.remove());
+        (singles.filter(|place| place.remove()).count() + in_runs.count()) as i64
     }
 
     /// Forgets the tasks that have no jobs left. Only the writer may call this.

@@ -8,10 +8,10 @@
 //!
 //! Usually a node names the classes to take, having compared those of all shards. Otherwise the order is by share rank
 //! and priority, and among jobs of equal priority users take turns, by cores and weight. Within a class, tasks take turns
-//! (`line.rs`). An entry takes about 16 bytes, or 80 in a tiny task.
+//! (`line.rs`). An entry takes 10 to 16 bytes, or 80 in a tiny task that was delayed or retried.
 //!
 //! Why no entry is lost or taken twice, even without locks:
-//! - each entry is in one queue or skip list, which gives it to one thread;
+//! - each entry is in one queue, skip list or run, which gives it to one thread;
 //! - a thread may use an outdated list of lanes, levels or classes: what it finds there is valid, and what it misses
 //!   stays in the index;
 //! - only [`ReadyIndex::tidy`] removes classes and levels, and only the writer calls it: if the writer finds one empty,
@@ -21,11 +21,14 @@
 //!   faster.
 
 mod class;
+mod head;
 mod line;
+mod runs;
 mod take;
 
 pub use class::{Activity, ReadyClass};
-pub use line::{Head, Position};
+pub use head::Head;
+pub use line::Position;
 pub use take::{Popped, Wanted};
 
 use super::sync::{ArcSwap, AtomicBool, AtomicI64, Ordering, SkipMap};
