@@ -17,6 +17,10 @@ use tonic::transport::server::Connected;
 const WAIT_MAX: Duration = Duration::from_millis(250);
 /// Room for the usual small frames. The allocator has no cache for large buffers, so these are only made when needed.
 const FIRST_BYTES: usize = 4 << 10;
+/// After this many flushes in a row were put off for nothing, only one in as many is. That costs a further poll of the
+/// connection, and a worker with one slot never has a second frame. It is prime, so that the trial does not always meet the
+/// last frame of a regular burst.
+const VAIN_MAX: u8 = 17;
 
 /// Puts off a flush until the other tasks that are ready have run, because they may have frames too. Then the task is
 /// woken, so the owner must flush or read whenever it is polled, as `h2` does.
@@ -26,6 +30,8 @@ pub struct Corked<IO> {
     bytes_max: usize,
     /// The flush that was put off.
     later: Option<Arc<Later>>,
+    /// Flushes since one that was put off last gained a further write. From [`VAIN_MAX`] on, it counts in a circle.
+    vain: u8,
     /// Runs on after a flush, so that many share it.
     limit: Option<Pin<Box<Sleep>>>,
 }
@@ -55,7 +61,7 @@ impl Wake for Later {
 impl<IO: AsyncWrite + Unpin> Corked<IO> {
     /// At most `bytes_max` wait, and larger writes are not copied. An idle connection has no buffer.
     pub fn new(io: IO, bytes_max: usize) -> Self {
-        Corked { io, waiting: BytesMut::new(), bytes_max, later: None, limit: None }
+        Corked { io, waiting: BytesMut::new(), bytes_max, later: None, vain: 0, limit: None }
     }
 
     fn drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -80,7 +86,10 @@ impl<IO: AsyncWrite + Unpin> Corked<IO> {
     }
 
     fn flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.waiting.is_empty() {
+        if !self.waiting.is_empty() && self.later.is_none() {
+            self.vain = if self.vain == 2 * VAIN_MAX - 1 { VAIN_MAX } else { self.vain + 1 };
+        }
+        if !self.waiting.is_empty() && self.vain <= VAIN_MAX {
             let later = self.later.get_or_insert_with(|| Later::begin(context.waker()));
             // If another task owns the connection now, the wake-up would not reach it.
             if !later.due.load(Ordering::Acquire) && later.task.will_wake(context.waker()) && !self.is_late(context) {
@@ -103,6 +112,9 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Corked<IO> {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let bytes: usize = parts.iter().map(|part| part.len()).sum();
+        if self.later.is_some() {
+            self.vain = 0;
+        }
         if self.waiting.len() + bytes > self.bytes_max {
             ready!(self.drain(context))?;
         }
@@ -178,6 +190,30 @@ mod tests {
             }
             assert_eq!(far.read(&mut buffer).await.unwrap(), 4);
             assert_eq!(near.waiting.capacity(), 0);
+        }
+    }
+
+    #[tokio::test]
+    async fn flushes_are_rarely_put_off_while_that_joins_nothing() {
+        let (near, mut far) = duplex(1_024);
+        let mut near = Corked::new(near, BYTES_MAX);
+        let mut is_put_off = async |frames| {
+            for _ in 0..frames {
+                near.write_u8(1).await.unwrap();
+                AsyncWriteExt::flush(&mut near).await.unwrap();
+            }
+            let is_put_off = !near.waiting.is_empty();
+            tokio::task::yield_now().await;
+            AsyncWriteExt::flush(&mut near).await.unwrap();
+            assert_eq!(far.read(&mut [0; 8]).await.unwrap(), frames);
+            is_put_off
+        };
+        for (frames, expected) in [(1, VAIN_MAX), (1, 1), (1, 1), (2, 9), (2, VAIN_MAX)] {
+            let mut put_off = 0;
+            for _ in 0..VAIN_MAX {
+                put_off += u8::from(is_put_off(frames).await);
+            }
+            assert_eq!(put_off, expected, "{frames} frames at a time");
         }
     }
 
