@@ -79,6 +79,9 @@ pub const CACHE_SHARE_MAX: usize = 4 * MIB;
 /// Bytes of applied log that may wait to be written to the stores, for each reactor, divided among its active shards. Jobs
 /// that end in the meantime are never written. With six shards on a reactor, they write as often as they flush.
 pub const UNWRITTEN_BYTES: usize = 144 * MIB;
+/// Bytes of written log that stay in memory because their jobs are about to be leased, for each reactor, divided among the
+/// active shards that it leads. That is a backlog of about 35,000 jobs of 1 KiB.
+pub const HELD_BODY_BYTES: usize = 48 * MIB;
 /// Memory of a node that no setting bounds, bytes: the program, its threads, log segments in memory, requests in
 /// inboxes, and what RocksDB uses besides its caches.
 pub const BASE_BYTES: usize = 256 * MIB;

@@ -229,7 +229,7 @@ impl<M: Machine, T> Core<M, T> {
     /// Takes the changes for the store, which must have all earlier ones.
     pub fn take_write(&mut self) -> Option<Write<M>> {
         std::mem::take(&mut self.ahead).then(|| Write {
-            changes: self.machine.take_changes(),
+            changes: self.machine.take_changes(self.unwritten_bytes),
             at: self.applied,
             members: self.conf_state.take(),
             log_bytes: std::mem::take(&mut self.unwritten_bytes),

@@ -11,7 +11,7 @@ mod settlements;
 pub mod timeouts;
 
 use crate::core::{Core, Rejected};
-use crate::limits::PACED_READY_MS_MAX;
+use crate::limits::{HELD_BODIES_IDLE_MS, PACED_READY_MS_MAX};
 use crate::machine::{Entry, Priority};
 use bytes::Bytes;
 use downtimes::Downtimes;
@@ -88,6 +88,10 @@ pub struct Jobs {
     /// Effects of the entry being applied. Kept to reuse its memory.
     effects: Effects,
     unwritten: Unwritten,
+    /// Limits the entries that stay in memory for their bodies after they were written.
+    held_bytes_max: usize,
+    /// When a tick last found unwritten changes.
+    changed_ms: u64,
     is_starved: bool,
 }
 
@@ -99,6 +103,8 @@ impl Jobs {
             policy,
             leading: None,
             effects: Effects::default(),
+            held_bytes_max: usize::MAX,
+            changed_ms: 0,
             is_starved: false,
         }
     }
@@ -199,10 +205,10 @@ impl crate::Machine for Jobs {
         self.jobs.jobs().from(seqs.start).next().is_some_and(|job| job.seq < seqs.end)
     }
 
-    fn take_changes(&mut self) -> Changes {
+    fn take_changes(&mut self, log_bytes: usize) -> Changes {
         let changes = self.unwritten.detach(&self.jobs);
         if self.leading.is_some() {
-            self.unwritten.hold_bodies(&changes);
+            self.unwritten.hold_bodies(&self.jobs, &changes, log_bytes, self.held_bytes_max);
         }
         changes
     }
@@ -219,6 +225,7 @@ impl crate::Machine for Jobs {
 
     fn follow(&mut self) {
         self.leading = None;
+        self.unwritten.release_bodies();
     }
 
     fn stamp(&mut self, wall_ms: u64) -> u64 {
@@ -253,7 +260,9 @@ impl crate::Machine for Jobs {
 
     fn tick<T>(core: &mut Core<Self, T>, now_ms: u64, wall_ms: u64) {
         // An idle shard has no next write that would free them.
-        if !core.has_unwritten() {
+        if core.has_unwritten() {
+            core.machine.changed_ms = now_ms;
+        } else if now_ms >= core.machine.changed_ms + HELD_BODIES_IDLE_MS {
             core.machine.unwritten.release_bodies();
         }
         periodic::tick(core, now_ms, wall_ms);
@@ -281,6 +290,11 @@ impl<T> Core<Jobs, T> {
         self.machine.is_starved = is_starved;
     }
 
+    /// Limits the memory for the stored bodies of jobs that are about to be leased, besides those of the last write.
+    pub fn set_held_bytes(&mut self, bytes_max: usize) {
+        self.machine.held_bytes_max = bytes_max;
+    }
+
     pub fn set_policy(&mut self, policy: Policy) {
         self.machine.policy = policy;
     }
@@ -291,7 +305,7 @@ impl<T> Core<Jobs, T> {
         jobs.memory_bytes() + leading.as_ref().map_or(0, |leading| leading.memory_bytes(jobs))
     }
 
-    /// A job's body, if it may not be in the store yet.
+    /// A job's body, if it is in memory. Otherwise the store has it.
     pub fn body(&self, seq: u64) -> Option<Bytes> {
         self.machine.unwritten.body(seq)
     }

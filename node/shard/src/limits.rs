@@ -86,6 +86,8 @@ pub const GATHER_MS_MAX: u64 = 10;
 pub const PACED_BYTES_MAX: usize = 64 << 10;
 /// The lease of a job that has been ready for this long is not paced, ms. Its workers are busy, and must not wait.
 pub const PACED_READY_MS_MAX: u64 = 5;
+/// A leader that has had nothing to write for this long frees the stored bodies that it holds in memory, ms.
+pub const HELD_BODIES_IDLE_MS: u64 = 1_000;
 /// The state is written once this many live records have changed, because the owner encodes them within a turn.
 pub const WRITE_RECORDS_TARGET: usize = 8_192;
 /// The state is also written once this many records wait for the archive. Small writes reuse their memory, and occupy a

@@ -97,7 +97,7 @@ impl Machine for Objects {
         Ok(())
     }
 
-    fn take_changes(&mut self) -> Self::Changes {
+    fn take_changes(&mut self, _log_bytes: usize) -> Self::Changes {
         std::mem::take(&mut self.unwritten)
     }
 }

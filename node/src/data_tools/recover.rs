@@ -323,7 +323,7 @@ fn replay<M: Records>(mut machine: M, shard: u16, store: &StateStore, log: &Segm
         }
         let (mut batch, position) = (store.writer(), Position { index: at.index, term: at.term });
         M::put(
-            &Write { changes: machine.take_changes(), at: position, members: None, log_bytes: 0, sources: Vec::new() },
+            &Write { changes: machine.take_changes(0), at: position, members: None, log_bytes: 0, sources: Vec::new() },
             &mut batch,
         );
         store.commit(batch, at, None).and_then(|()| store.flush())?;

@@ -14,6 +14,7 @@ use crate::shared_state::NodeState;
 use crate::shared_state::inbox::Bell;
 use moso_base::clock::Clock;
 use moso_base::error::Error;
+use moso_base::limits::HELD_BODY_BYTES;
 use moso_base::process::slowdown;
 use moso_store::disk::Level;
 use std::collections::BTreeMap;
@@ -188,6 +189,8 @@ impl Reactor {
         let yields = draining || self.node_state.health.disk().is_unwilling();
         let is_active = |group: &&AnyGroup| each_kind!(group, group => group.core().has_unwritten());
         let sharing = self.groups.values().filter(is_active).count().max(self.groups.len().clamp(1, SHARING_MIN));
+        let is_leader = |group: &&AnyGroup| matches!(group, AnyGroup::Jobs(group) if group.core().serves());
+        let held_bytes = HELD_BODY_BYTES / self.groups.values().filter(is_active).filter(is_leader).count().max(1);
         // Leaders that were elected at different ticks would otherwise each wake their followers separately.
         if self.groups.values_mut().any(|group| each_kind!(group, group => group.replica().is_heartbeat_due())) {
             self.groups.values_mut().for_each(|group| each_kind!(group, group => group.replica().advance_heartbeat()));
@@ -199,6 +202,7 @@ impl Reactor {
             if let AnyGroup::Jobs(group) = group {
                 group.replica().set_out_of_space(health.disk().level() == Level::Exhausted);
                 group.raft.core().set_starved(is_starved);
+                group.raft.core().set_held_bytes(held_bytes);
             }
             each_kind!(group, group => {
                 group.tick(self.clock, sharing);

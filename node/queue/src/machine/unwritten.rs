@@ -3,7 +3,7 @@
 //! Writing them late loses nothing, because they are in the log. And what is created and deleted between two writes is
 //! never written at all. That is the case for most jobs of a busy queue: only their archive records are stored.
 
-use crate::machine::bodies::Bodies;
+use crate::machine::bodies::{Bodies, HeldBodies, Written};
 use crate::machine::{Machine, MetaRecord};
 use crate::records::class::ClassId;
 use crate::records::effect::{Change, Effects};
@@ -56,8 +56,7 @@ pub struct Unwritten {
     bodies: Bodies,
     /// The bodies of the last write, until the store has them.
     bodies_on_their_way: Weak<Bodies>,
-    /// Keeps these bodies for longer: see [`Unwritten::hold_bodies`].
-    held_bodies: Option<Arc<Bodies>>,
+    held: HeldBodies,
     rows: Rows,
     /// Jobs and tasks from this number on were created after the last write, so the store does not know them.
     stored_below: u64,
@@ -179,7 +178,7 @@ impl Unwritten {
             classes: Vec::new(),
             bodies: Bodies::default(),
             bodies_on_their_way: Weak::new(),
-            held_bodies: None,
+            held: HeldBodies::default(),
             rows: Rows::default(),
             stored_below: machine.next_seq(),
             stored: machine.jobs.len() + machine.tasks.len(),
@@ -192,6 +191,9 @@ impl Unwritten {
         self.jobs.extend(effects.jobs.drain(..).filter(is_stored));
         self.tasks.extend(effects.tasks.drain(..).filter(is_stored));
         self.classes.append(&mut effects.classes);
+        let (changed, kept) =
+            (effects.bodies.iter().map(|(seq, _)| *seq), effects.bodies_kept.iter().map(|(seq, _)| *seq));
+        self.held.remove(changed.chain(kept).chain(effects.bodies_dropped.iter().copied()));
         self.bodies.insert(effects.bodies.drain(..));
         self.bodies.remove(&effects.bodies_dropped);
         let rows = &mut self.rows;
@@ -228,9 +230,10 @@ impl Unwritten {
         }
     }
 
-    /// A body that may not be in the store yet.
+    /// A body that may not be in the store yet, or that is [held](Unwritten::hold_bodies).
     pub fn body(&self, seq: u64) -> Option<Bytes> {
-        self.bodies.get(seq).or_else(|| self.bodies_on_their_way.upgrade()?.get(seq))
+        let on_its_way = || self.bodies_on_their_way.upgrade()?.get(seq);
+        self.bodies.get(seq).or_else(on_its_way).or_else(|| self.held.bodies.get(seq))
     }
 
     /// Whether a stored body is to be deleted. [`Unwritten::body`] may still return it.
@@ -268,16 +271,18 @@ impl Unwritten {
         copy
     }
 
-    /// Keeps the bodies of the changes that were just detached until the next write, if far more jobs have ended than
-    /// were left waiting. These few are about to be leased, and each would otherwise cost a read from the disk.
-    pub fn hold_bodies(&mut self, changes: &Changes) {
-        let are_few = changes.bodies.iter().nth(changes.ended_jobs().len() / 2).is_none();
-        self.held_bodies = are_few.then(|| changes.bodies.clone());
+    /// Keeps bodies of the changes that were just detached in memory, if their jobs are about to be leased. The changes come
+    /// from `log_bytes` of entries, and `bytes_max` limits those of earlier writes.
+    pub fn hold_bodies(&mut self, machine: &Machine, changes: &Changes, log_bytes: usize, bytes_max: usize) {
+        let (seqs, ended_jobs) = (changes.new_from..machine.next_seq(), changes.ended_jobs().len());
+        let written = Written { bodies: &changes.bodies, seqs, log_bytes, ended_jobs, live_jobs: machine.jobs.len() };
+        self.held.add(written, bytes_max);
+        self.held.remove(changes.rows.bodies_kept.iter().map(|(seq, _)| *seq));
     }
 
     /// Frees the bodies that [`Unwritten::hold_bodies`] has kept.
     pub fn release_bodies(&mut self) {
-        drop(self.held_bodies.take());
+        self.held = HeldBodies::default();
     }
 
     /// About how many records [`Unwritten::detach`] would encode.
@@ -293,10 +298,10 @@ impl Unwritten {
     /// Takes all changes up to the machine's current state. The caller must keep the changes until they are stored, and
     /// must not detach again before that.
     pub fn detach(&mut self, machine: &Machine) -> Changes {
-        let Unwritten { jobs, tasks, classes, bodies, mut rows, stored_below, .. } =
+        let Unwritten { jobs, tasks, classes, bodies, held, mut rows, stored_below, .. } =
             std::mem::replace(self, Unwritten::new(machine));
         let bodies = Arc::new(bodies);
-        self.bodies_on_their_way = Arc::downgrade(&bodies);
+        (self.bodies_on_their_way, self.held) = (Arc::downgrade(&bodies), held);
         rows.bodies_kept.retain(|&(seq, _)| machine.job(seq).is_none() && machine.task(seq).is_none());
         let jobs = unique(jobs).chain(machine.jobs().from(stored_below).map(|job| job.seq));
         let tasks = unique(tasks).chain(machine.tasks_from(stored_below).map(|task| task.seq));
@@ -514,17 +519,26 @@ mod tests {
     }
 
     #[test]
-    fn written_bodies_are_held_only_while_most_jobs_end() {
-        let machine = Machine::new(moso_proto::ShardId(1));
-        for (ended, is_held) in [(0, false), (1, false), (2, true)] {
+    fn a_held_body_is_forgotten_when_it_changes_or_its_job_ends() {
+        let changes: [(fn(&mut Effects), Option<&str>); 4] = [
+            (|_| {}, Some("old")),
+            (|effects| effects.bodies.push((9, "new".into())), None),
+            (|effects| effects.bodies_dropped.push(9), None),
+            (|effects| effects.bodies_kept.push((9, 0)), None),
+        ];
+        for (change, expected) in changes {
+            let mut machine = Machine::new(moso_proto::ShardId(1));
             let (mut unwritten, mut effects) = (Unwritten::new(&machine), Effects::default());
-            effects.bodies.push((9, Bytes::from_static(b"body")));
-            effects.ended_jobs.extend((0..ended).map(|seq| (seq, 0, Bytes::new())));
+            machine.next_seq = 10;
+            effects.bodies.push((9, "old".into()));
+            effects.ended_jobs.push((2, 0, Bytes::new()));
             unwritten.take(&mut effects);
-            let changes = unwritten.detach(&machine);
-            unwritten.hold_bodies(&changes);
-            drop(changes);
-            assert_eq!(unwritten.body(9).is_some(), is_held);
+            let written = unwritten.detach(&machine);
+            unwritten.hold_bodies(&machine, &written, 1, 1);
+            change(&mut effects);
+            unwritten.take(&mut effects);
+            drop(unwritten.detach(&machine));
+            assert_eq!(unwritten.body(9), expected.map(Bytes::from));
             unwritten.release_bodies();
             assert_eq!(unwritten.body(9), None);
         }

@@ -50,8 +50,9 @@ pub trait Machine: Sized {
         replies: &mut Vec<Self::Reply>,
     ) -> Result<(), String>;
 
-    /// Changes since the last call. The changes returned by that call must be in the store by now.
-    fn take_changes(&mut self) -> Self::Changes;
+    /// Changes since the last call. The changes returned by that call must be in the store by now. `log_bytes` is the
+    /// size of the entries that were applied since.
+    fn take_changes(&mut self, log_bytes: usize) -> Self::Changes;
 
     /// The lowest number that has not been assigned to a job or task yet.
     fn next_seq(&self) -> u64 {

@@ -31,7 +31,9 @@ pub use refusals::Reason;
 
 use crate::config::Config;
 use crate::serve::status::busy;
-use moso_base::limits::{BASE_BYTES, CONNECTION_BYTES, LIST_RESERVE_BYTES, SUBMISSIONS_MAX, UNWRITTEN_BYTES};
+use moso_base::limits::{
+    BASE_BYTES, CONNECTION_BYTES, HELD_BODY_BYTES, LIST_RESERVE_BYTES, SUBMISSIONS_MAX, UNWRITTEN_BYTES,
+};
 use moso_queue::Fault;
 use pace::Pace;
 use refusals::Refusals;
@@ -104,6 +106,6 @@ pub fn memory_limit_bytes(config: &Config) -> u64 {
     let mib = config.state_memory_mib + config.block_cache_mib + config.api_memory_mib;
     let connections = (config.api_connections + config.http_connections) * CONNECTION_BYTES;
     // One write is in progress while the next gathers.
-    let unwritten = config.reactors * 2 * UNWRITTEN_BYTES;
+    let unwritten = config.reactors * (2 * UNWRITTEN_BYTES + HELD_BODY_BYTES);
     ((mib << 20) + connections + unwritten + LIST_RESERVE_BYTES + BASE_BYTES) as u64
 }
