@@ -13,7 +13,7 @@ use crate::shared_state::metadata::Metadata;
 use crate::shared_state::rejections::Rejections;
 use moso_base::process::slowdown;
 use moso_queue::dispatch::hints::QueueHint;
-use moso_queue::dispatch::spread::{Announcer, Change, Damper, REPORT_INTERVAL_MS, Source, is_targeted};
+use moso_queue::dispatch::spread::{Announcer, Damper, REPORT_INTERVAL_MS, Source, is_targeted};
 use reports::{Reports, round};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -75,23 +75,6 @@ fn collect_updates(node_state: &NodeState, changed: BTreeSet<(u16, u32)>) -> Vec
         Some((shard, slot.view.copy(queue, slot.index.load().as_ref()?, &facts)))
     };
     changed.into_iter().filter_map(of).collect()
-}
-
-/// How often a class without jobs has got some; 0 if the source has none now.
-fn arrivals(node_state: &NodeState, (shard, queue): Source) -> u64 {
-    let activity = node_state.shard(shard).and_then(|slot| slot.index.load().as_ref()?.activity(queue));
-    activity.map_or(0, |activity| activity.arrivals())
-}
-
-fn change(node_state: &NodeState, hint: &QueueHint, arrivals: u64) -> Change {
-    let (facts, mut outranks) = (node_state.facts(), false);
-    let top = hint.top(&facts);
-    let own = &node_state.dispatch.updates().known;
-    for report in node_state.hints().values().map(|report| &**report).chain([own]) {
-        report.work(hint.queue, |_, other| outranks |= other.top(&facts) < top);
-    }
-    let due_ms = hint.classes.iter().map(|class| class.due_ms).min().unwrap_or(0);
-    Change { ready: hint.ready, arrivals, due_ms, outranks }
 }
 
 /// Reports to the other nodes which calls this one rejects, until it stops.
@@ -166,16 +149,10 @@ pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() 
         // A report that goes to all nodes makes updates unnecessary.
         let needs_updates = !others.is_empty() && (announcer.is_some() || !is_report_due);
         if let Some(changed) = changed.filter(|changed| needs_updates && !changed.is_empty()) {
-            // Read before the hints are made, so that a class which arrives in between is announced with the next change.
-            let arrivals: BTreeMap<Source, u64> =
-                changed.iter().map(|&source| (source, arrivals(&node_state, source))).collect();
             let updates = collect_updates(&node_state, changed);
             node_state.dispatch.updates().known.updates(&updates);
             if let Some(announcer) = &mut announcer {
-                for (shard, hint) in &updates {
-                    let source = (*shard, hint.queue);
-                    announcer.changed(source, change(&node_state, hint, arrivals[&source]), now_ms);
-                }
+                updates.iter().for_each(|(shard, hint)| announcer.changed((*shard, hint.queue), hint.ready, now_ms));
             } else {
                 let bytes = HintFrame::Work(updates).encode();
                 others.iter().for_each(|&to| peers.send_hints(to, bytes.clone()));
@@ -184,9 +161,6 @@ pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() 
         if is_report_due {
             let to = reports.send(&node_state, &peers, &others, &node, to_all);
             if let Some(announcer) = &mut announcer {
-                if to_all {
-                    announcer.forget_changes();
-                }
                 announcer.reported(&work_in(&node_state.dispatch.updates().known.load()), &to, now_ms);
             }
             all_at = node_state.clock.beat_after(INTERVAL.max(now.elapsed() * SHARE_OF_TIME / slowdown() as u32));

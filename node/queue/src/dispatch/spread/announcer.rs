@@ -3,33 +3,16 @@
 //!
 //! The waves end only when every peer knows. What a node knows of waiting requests therefore affects only how soon a job
 //! starts, and nodes whose workers are busy still learn of a job that should be their next.
-//!
-//! A busy queue would keep all peers busy with its waves. So jobs that only join waiting ones of their classes start none,
-//! and work that comes and goes reaches further peers slowly, unless requests wait there or it is urgent.
 
-use super::{FANOUT, REPORT_INTERVAL_MS};
+use super::FANOUT;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The pause after the first wave, ms. It is enough for a peer in the same data centre to take the work.
 const FIRST_PAUSE_MS: u64 = 5;
-/// If a source's previous work was all taken at most this long ago, its new work probably will be too, ms.
-const RECENT_MS: u64 = 200;
 
 /// A shard, and a queue or pool in it.
 pub type Source = (u16, u32);
-
-/// The work of a source after a change.
-#[derive(Clone, Copy, Default)]
-pub struct Change {
-    pub ready: u64,
-    /// See [`Activity::arrivals`](crate::dispatch::ready::Activity::arrivals).
-    pub arrivals: u64,
-    /// The earliest due time. A task with a higher rank lowers it.
-    pub due_ms: u64,
-    /// Whether another shard has less urgent jobs in this queue, which workers would take instead.
-    pub outranks: bool,
-}
 
 struct Announcement {
     ready: u64,
@@ -40,18 +23,12 @@ struct Announcement {
     left: usize,
     due_ms: u64,
     pause_ms: u64,
-    /// Whether the work will probably be taken without further waves.
-    is_patient: bool,
 }
 
 #[derive(Default)]
 pub struct Announcer {
     /// The sources that have work, and the peers that know it.
     informed: BTreeMap<Source, BTreeSet<u32>>,
-    /// The last change of each of these sources.
-    changes: BTreeMap<Source, Change>,
-    /// When sources were last found empty.
-    emptied_ms: BTreeMap<Source, u64>,
     /// By source, and whether it began while another was in progress. New work restarts only such a second announcement,
     /// so that a steady stream cannot keep the first from reaching every peer.
     open: BTreeMap<(Source, bool), Announcement>,
@@ -64,37 +41,17 @@ pub struct Announcer {
 
 impl Announcer {
     /// Records that a source has new work, or none left.
-    pub fn changed(&mut self, source: Source, change: Change, now_ms: u64) {
-        if change.ready == 0 {
-            return self.retract(source, now_ms);
-        } else if change.outranks {
-            self.emptied_ms.remove(&source);
+    pub fn changed(&mut self, source: Source, ready: u64, now_ms: u64) {
+        if ready == 0 {
+            return self.retract(source);
         }
-        let before = self.changes.insert(source, change);
-        if before.is_none_or(|before| change.arrivals != before.arrivals || change.due_ms < before.due_ms) {
-            self.announce(source, change.ready, now_ms);
-        }
-    }
-
-    /// Announces the next change of every source. Call this when an index was replaced, which counts its arrivals anew.
-    pub fn forget_changes(&mut self) {
-        self.changes.clear();
-    }
-
-    fn announce(&mut self, source: Source, ready: u64, now_ms: u64) {
         self.informed.entry(source).or_default();
         let (is_second, told) = (self.open.contains_key(&(source, false)), BTreeSet::new());
-        let is_patient = self.emptied_ms.remove(&source).is_some_and(|emptied_ms| now_ms < emptied_ms + RECENT_MS);
-        let (due_ms, pause_ms) = (now_ms, FIRST_PAUSE_MS);
-        let announcement = Announcement { ready, told, width: 0, left: 0, due_ms, pause_ms, is_patient };
+        let announcement = Announcement { ready, told, width: 0, left: 0, due_ms: now_ms, pause_ms: FIRST_PAUSE_MS };
         self.open.insert((source, is_second), announcement);
     }
 
-    fn retract(&mut self, source: Source, now_ms: u64) {
-        self.changes.remove(&source);
-        if self.informed.contains_key(&source) {
-            self.emptied_ms.insert(source, now_ms);
-        }
+    fn retract(&mut self, source: Source) {
         self.open.remove(&(source, false));
         self.open.remove(&(source, true));
         for peer in self.informed.remove(&source).unwrap_or_default() {
@@ -111,13 +68,12 @@ impl Announcer {
     /// any. The other peers will be told of the sources that have appeared or disappeared.
     pub fn reported(&mut self, work: &BTreeMap<Source, u64>, to: &[u32], now_ms: u64) {
         let gone: Vec<Source> = self.informed.keys().copied().filter(|source| !work.contains_key(source)).collect();
-        gone.into_iter().for_each(|source| self.retract(source, now_ms));
+        gone.into_iter().for_each(|source| self.retract(source));
         for (&source, &ready) in work {
             if !self.informed.contains_key(&source) {
-                self.announce(source, ready, now_ms);
+                self.changed(source, ready, now_ms);
             }
         }
-        self.emptied_ms.retain(|_, emptied_ms| now_ms < *emptied_ms + RECENT_MS);
         self.informed.values_mut().for_each(|peers| peers.extend(to));
         self.open.values_mut().for_each(|announcement| announcement.told.extend(to));
         self.retractions.retain(|(peer, _)| !to.contains(peer));
@@ -168,9 +124,7 @@ impl Announcer {
             if untold.last().is_none_or(|(peer, _)| open.told.contains(peer)) {
                 ended.push((source, is_second));
             } else if open.left == 0 {
-                let is_awaited = untold.iter().any(|(peer, requests)| *requests > Some(0) && !open.told.contains(peer));
-                let least_ms = if open.is_patient && !is_awaited { REPORT_INTERVAL_MS } else { 0 };
-                open.due_ms = now_ms + open.pause_ms.max(least_ms);
+                open.due_ms = now_ms + open.pause_ms;
                 open.pause_ms *= 2;
                 open.width *= 2;
                 open.left = open.width;

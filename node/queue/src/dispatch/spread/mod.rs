@@ -10,7 +10,7 @@ mod repeats;
 #[cfg(test)]
 mod tests;
 
-pub use announcer::{Announcer, Change, Source};
+pub use announcer::{Announcer, Source};
 pub use damper::Damper;
 pub use repeats::Repeats;
 

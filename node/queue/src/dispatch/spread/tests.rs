@@ -13,10 +13,6 @@ fn drain(announcer: &mut Announcer, waiting: fn(u32, u32) -> Option<u64>, from_m
     (0..100).flat_map(|step| announcer.step(&peers(27), waiting, from_ms + 2 * step).into_keys()).collect()
 }
 
-fn work(ready: u64, arrivals: u64) -> Change {
-    Change { ready, arrivals, due_ms: 5, outranks: false }
-}
-
 fn sorted(mut nodes: Vec<u32>) -> Vec<u32> {
     nodes.sort_unstable();
     nodes
@@ -74,7 +70,7 @@ fn a_job_that_is_taken_costs_two_frames_and_peers_take_turns() {
         let (mut announcer, mut sent) = (Announcer::default(), Vec::new());
         for job in 1..u64::from(nodes) {
             for (ready, now_ms) in [(1, job * 10), (0, job * 10 + 2)] {
-                announcer.changed(SOURCE, work(ready, job), now_ms);
+                announcer.changed(SOURCE, ready, now_ms);
                 sent.extend(announcer.step(&peers(nodes), |_, _| Some(8), now_ms).into_keys());
             }
             assert_eq!(announcer.due_ms(), None);
@@ -86,11 +82,11 @@ fn a_job_that_is_taken_costs_two_frames_and_peers_take_turns() {
 #[test]
 fn untaken_work_reaches_all_peers_beginning_with_those_that_have_workers() {
     let mut announcer = Announcer::default();
-    announcer.changed(SOURCE, work(1, 1), 0);
+    announcer.changed(SOURCE, 1, 0);
     let sent = drain(&mut announcer, |peer, _| (peer >= 25).then_some(u64::from(peer == 26)), 0);
     assert_eq!(sent[..3], [26, 25, 27]);
     assert_eq!(sorted(sent), peers(27));
-    announcer.changed(SOURCE, work(0, 1), 200);
+    announcer.changed(SOURCE, 0, 200);
     assert_eq!(sorted(drain(&mut announcer, |_, _| None, 200)), peers(27));
     assert_eq!(announcer.due_ms(), None);
 }
@@ -99,43 +95,13 @@ fn untaken_work_reaches_all_peers_beginning_with_those_that_have_workers() {
 fn a_stream_of_changes_reaches_all_peers_with_a_bounded_number_of_frames() {
     let (mut announcer, mut reached) = (Announcer::default(), BTreeSet::new());
     for step in 0..150 {
-        announcer.changed(SOURCE, work(1, step), 2 * step);
-        (2..10).for_each(|shard| announcer.changed((shard, 7), work(step % 2, step), 2 * step));
+        announcer.changed(SOURCE, 1, 2 * step);
+        (2..10).for_each(|shard| announcer.changed((shard, 7), step % 2, 2 * step));
         let frames = announcer.step(&peers(27), |peer, _| (peer == 9).then_some(1), 2 * step);
         assert!(frames.len() <= FANOUT);
         reached.extend(frames.into_iter().filter(|(_, sources)| sources.contains(&SOURCE)).map(|(peer, _)| peer));
     }
     assert_eq!(reached.len(), 26);
-}
-
-#[test]
-fn a_backlog_that_grows_is_announced_again_only_for_a_further_class_or_a_higher_rank() {
-    let (mut announcer, earlier) = (Announcer::default(), Change { due_ms: 4, ..work(5, 2) });
-    let changes = [(work(1, 1), 26), (work(2, 1), 0), (work(3, 2), 26), (work(4, 2), 0), (earlier, 26), (earlier, 0)];
-    for (nth, (change, frames)) in (0..).zip(changes) {
-        announcer.changed(SOURCE, change, 200 * nth);
-        assert_eq!(drain(&mut announcer, |_, _| Some(0), 200 * nth).len(), frames, "change {nth}");
-    }
-    announcer.forget_changes();
-    announcer.changed(SOURCE, earlier, 2_000);
-    assert_eq!(announcer.due_ms(), Some(2_000));
-}
-
-#[test]
-fn work_that_comes_and_goes_is_spread_slowly_unless_it_is_awaited_or_urgent() {
-    let frames = |earlier_jobs, since_ms, waiting: fn(u32, u32) -> Option<u64>, outranks| {
-        let mut announcer = Announcer::default();
-        [earlier_jobs, 0].into_iter().for_each(|ready| announcer.changed(SOURCE, work(ready, 1), 0));
-        announcer.changed(SOURCE, Change { outranks, ..work(100, 2) }, since_ms);
-        let soon = drain(&mut announcer, waiting, since_ms);
-        assert_eq!(sorted([soon.clone(), drain(&mut announcer, waiting, since_ms + 200)].concat()), peers(27));
-        soon.len()
-    };
-    assert_eq!(frames(1, 199, |_, _| Some(0), false), 6);
-    assert_eq!(frames(1, 199, |_, _| Some(1), false), 26, "requests wait");
-    assert_eq!(frames(1, 199, |_, _| Some(0), true), 26, "it is urgent");
-    assert_eq!(frames(1, 200, |_, _| Some(0), false), 26, "the queue is quiet");
-    assert_eq!(frames(0, 199, |_, _| Some(0), false), 26, "this shard has had no work");
 }
 
 #[test]
