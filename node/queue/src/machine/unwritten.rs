@@ -520,7 +520,7 @@ mod tests {
 
     #[test]
     fn a_held_body_is_forgotten_when_it_changes_or_its_job_ends() {
-        let changes: [(fn(&mut Effects), Option<&str>); 4] = [
+        let changes: [(fn(&mut Effects), _); 4] = [
             (|_| {}, Some("old")),
             (|effects| effects.bodies.push((9, "new".into())), None),
             (|effects| effects.bodies_dropped.push(9), None),
