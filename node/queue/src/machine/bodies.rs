@@ -148,6 +148,16 @@ mod tests {
     }
 
     #[test]
+    fn beside_a_long_backlog_bodies_are_held_only_while_most_jobs_end() {
+        for (ended_jobs, is_held) in [(0, false), (1, false), (2, true)] {
+            let (mut held, mut bodies) = (HeldBodies::default(), Bodies::default());
+            bodies.insert(std::iter::once((9, Bytes::new())));
+            held.add(Written { bodies: &bodies, seqs: 0..10, log_bytes: 1, ended_jobs, live_jobs: 1_000 }, 1);
+            assert_eq!(held.bodies.get(9).is_some(), is_held, "{ended_jobs} jobs have ended");
+        }
+    }
+
+    #[test]
     fn stragglers_do_not_keep_their_entries() {
         let (mut held, mut bodies) = (HeldBodies::default(), Bodies::default());
         bodies.insert((0..80).map(|seq| (seq, Bytes::new())));
