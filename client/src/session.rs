@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::limits::{UNACKED_BYTES_MAX, UNACKED_MAX};
 use crate::net::retry::by_code;
 use crate::net::tls::Token;
-use crate::net::wire::{CLOSE_TIMEOUT, NodeRef, Wire};
+use crate::net::wire::{NodeRef, Wire};
 use frames::Frames;
 use moso_proto::output::{LOST_OUTPUTS_MAX, READS_MAX};
 use moso_proto::v1::{
@@ -273,10 +273,7 @@ impl Session {
         let heartbeat = self.settles().then(|| self.numbered_heartbeat(Heartbeat::default(), true));
         self.send_output().await?;
         self.wire.send(Box::new(WorkerFrame { heartbeat, drained: true, ..WorkerFrame::default() })).await?;
-        self.wire.close();
-        // The node closes the stream. If it does not, dropping it does.
-        let closed = async { while self.wire.next().await.is_ok() {} };
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, closed).await;
+        self.wire.close().await;
         Ok(())
     }
 
@@ -323,6 +320,11 @@ impl Session {
         let (output_answers, lost_outputs) =
             (std::mem::take(&mut self.output_answers), std::mem::take(&mut self.lost_outputs));
         self.wire.send(Box::new(WorkerFrame { output_answers, lost_outputs, ..WorkerFrame::default() })).await
+    }
+
+    /// Whether the stream has a connection to itself.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.wire.is_direct()
     }
 
     /// Number of frames that can be sent without waiting.

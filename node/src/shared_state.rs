@@ -166,6 +166,8 @@ pub struct Counters {
     pub submissions: AtomicU64,
     /// Results accepted through this node.
     pub accepted: AtomicU64,
+    /// Sessions that have come on a direct connection.
+    pub direct_sessions: AtomicU64,
     /// Raft messages to other nodes.
     pub messages: AtomicU64,
 }

@@ -1,6 +1,7 @@
 //! Clusters with TLS: who may connect, what they may do, and how keys and certificates are replaced while nodes run.
 
 mod authors;
+mod direct;
 mod grpc;
 mod issuer;
 mod output;

@@ -1,6 +1,7 @@
 //! Workers: commands, killed workers, draining.
 
 mod alike;
+mod direct;
 mod isolation;
 mod lifetime;
 mod locality;

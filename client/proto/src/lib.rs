@@ -23,7 +23,7 @@ pub use grpc::admission;
 #[cfg(feature = "messages")]
 pub use grpc::shape;
 #[cfg(any(feature = "client", feature = "server"))]
-pub use grpc::{codec, corked};
+pub use grpc::{codec, corked, direct};
 pub use job::{body_type, call, counts, history, output, progress, result, rules, split, stage, state, step};
 pub use site::{exclusion, pilot, pool, queue_data, worker};
 

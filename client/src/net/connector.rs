@@ -1,11 +1,15 @@
 //! Opens connections to nodes.
 
 use crate::error::{Error, Result};
-use crate::net::tls::{Bearer, Tls, connect};
+use crate::net::tls::{Bearer, Tls, TlsStream, connect};
 use crate::options::ClientOptions;
 use futures::TryFutureExt;
 use hyper_util::rt::TokioIo;
+use moso_proto::MESSAGE_BYTES_MAX;
 use moso_proto::corked::Corked;
+use moso_proto::direct::{self, Direct, Record};
+use moso_proto::v1::NodeFrame;
+use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -24,6 +28,8 @@ const CONNECT_DOUBLINGS_MAX: u32 = 2;
 /// Together this is less than the shortest lease (15 s).
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
+/// A direct connection is closed up to two seconds after it has been silent for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(8);
 /// HTTP/2 flow-control window of a stream, bytes: room for a full message. A connection's window holds several.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
@@ -64,6 +70,22 @@ impl Connector {
             })),
         };
         Ok(InterceptedService::new(channel, self.bearer.clone()))
+    }
+
+    /// Opens a direct connection for a session, and waits until the node has accepted the caller.
+    pub async fn direct(&self, address: Arc<str>) -> io::Result<Direct<TlsStream>> {
+        let refused = || io::Error::new(io::ErrorKind::Unsupported, "only gRPC is served at this address");
+        let stream = self.tls.clone().ok_or_else(refused)?.connect_for(direct::ALPN, address).await?;
+        if stream.get_ref().1.alpn_protocol() != Some(direct::ALPN) {
+            return Err(refused());
+        }
+        let mut direct = Direct::new(stream, SILENCE_MAX);
+        direct.queue_text(self.bearer.value().as_ref().and_then(|value| value.to_str().ok()).unwrap_or_default());
+        match poll_fn(|context| direct.poll_read::<NodeFrame>(context, MESSAGE_BYTES_MAX)).await? {
+            Some(Record::Text(reason)) if reason.is_empty() => Ok(direct),
+            Some(Record::Text(reason)) => Err(io::Error::other(reason)),
+            _ => Err(refused()),
+        }
     }
 }
 

@@ -82,6 +82,10 @@ impl Pool {
         Pool { state: Mutex::default(), discover: false, lines }
     }
 
+    pub fn connector(&self) -> &Connector {
+        &self.lines
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no code panics while it holds this lock")
     }

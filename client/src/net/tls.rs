@@ -100,6 +100,8 @@ impl<T: Clone> Following<T> {
     }
 }
 
+pub(crate) type TlsStream = tokio_rustls::client::TlsStream<TcpStream>;
+
 /// Creates TLS connections.
 #[derive(Clone)]
 pub(crate) struct Tls {
@@ -119,7 +121,7 @@ impl Tls {
 
     /// With certificates that are in no file.
     pub fn fixed(config: ClientConfig) -> Self {
-        let config = Following { files: Vec::new(), state: Mutex::new((Instant::now(), Vec::new(), for_grpc(config))) };
+        let config = Following { files: Vec::new(), state: Mutex::new((Instant::now(), Vec::new(), Arc::new(config))) };
         Tls { options: Arc::default(), config: Arc::new(config), cluster: None }
     }
 
@@ -128,13 +130,19 @@ impl Tls {
         Tls { cluster: Some(cluster.into()), ..self }
     }
 
-    /// Connects to a node, `host:port`.
-    pub async fn connect(self, address: Arc<str>) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+    /// Connects to a node, `host:port`, for gRPC.
+    pub async fn connect(self, address: Arc<str>) -> std::io::Result<TlsStream> {
+        self.connect_for(b"h2", address).await
+    }
+
+    /// The same for a protocol with this ALPN name.
+    pub async fn connect_for(self, protocol: &[u8], address: Arc<str>) -> std::io::Result<TlsStream> {
         let config = self.config.get(|| config(&self.options));
         let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host).trim_matches(['[', ']']);
         let name = self.options.server_name.as_deref().unwrap_or(host).to_owned();
         let name = ServerName::try_from(name).map_err(|error| std::io::Error::other(error.to_string()))?;
-        let stream = TlsConnector::from(config).connect(name, connect(address).await?).await?;
+        let (connector, tcp) = (TlsConnector::from(config), connect(address).await?);
+        let stream = connector.with_alpn(vec![protocol.to_vec()]).connect(name, tcp).await?;
         if let Some(wanted) = self.cluster
             && let Some(Named { cluster, .. }) = stream.get_ref().1.peer_certificates().and_then(named)
             && *cluster != *wanted
@@ -248,12 +256,7 @@ fn config(options: &TlsOptions) -> Result<Arc<ClientConfig>> {
     let roots = roots(&certificates(&options.ca)?).map_err(|error| wrong(&options.ca, error))?;
     let own = options.identity.as_ref().map(|(cert, key)| identity(cert, key)).transpose()?;
     let cert = options.identity.as_ref().map_or(&options.ca, |(cert, _)| cert);
-    config_of(roots, own).map(for_grpc).map_err(|error| wrong(cert, error))
-}
-
-fn for_grpc(mut config: ClientConfig) -> Arc<ClientConfig> {
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    Arc::new(config)
+    config_of(roots, own).map(Arc::new).map_err(|error| wrong(cert, error))
 }
 
 /// Adds the token to each call.
@@ -277,6 +280,14 @@ impl Bearer {
             }
         };
         Ok(Bearer { source: Some(Arc::new(source)) })
+    }
+
+    /// The `authorization` header.
+    pub fn value(&self) -> Option<MetadataValue<Ascii>> {
+        Some(match self.source.as_deref()? {
+            Source::Text(value) => value.clone(),
+            Source::File(token, following) => following.get(|| header(token)),
+        })
     }
 
     /// Reads the token's file at once, if it has changed.
@@ -311,12 +322,9 @@ pub(crate) fn token_text(token: &Token) -> Result<String> {
 
 impl Interceptor for Bearer {
     fn call(&mut self, mut request: Request<()>) -> std::result::Result<Request<()>, Status> {
-        let value = match self.source.as_deref() {
-            None => return Ok(request),
-            Some(Source::Text(value)) => value.clone(),
-            Some(Source::File(token, following)) => following.get(|| header(token)),
-        };
-        request.metadata_mut().insert("authorization", value);
+        if let Some(value) = self.value() {
+            request.metadata_mut().insert("authorization", value);
+        }
         Ok(request)
     }
 }

@@ -54,7 +54,7 @@ impl Woken {
     }
 
     /// Calls `poll` in any case.
-    pub fn force<T>(&self, poll: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+    pub fn force<T>(&self, poll: impl FnOnce(&mut Context<'_>) -> T) -> T {
         poll(&mut Context::from_waker(&self.waker))
     }
 }

@@ -158,6 +158,7 @@ fn render(state: &HttpState) -> String {
         ("moso_heartbeats_total", &counters.heartbeats),
         ("moso_jobs_submitted_total", &counters.submitted),
         ("moso_submissions_total", &counters.submissions),
+        ("moso_direct_sessions_total", &counters.direct_sessions),
         ("moso_jobs_leased_total", &counters.leased),
         ("moso_results_accepted_total", &counters.accepted),
         ("moso_results_refused_total", &counters.refused),

@@ -57,7 +57,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tonic::service::InterceptorLayer;
 use tonic_health::pb::health_server::HealthServer;
@@ -218,6 +218,15 @@ async fn serve_api(
         .max_encoding_message_size(MESSAGE_BYTES_MAX * 2);
     let provisioning = ProvisioningApi { router: router.clone(), guard: guard.clone(), sessions: sessions.clone() };
     let workers = WorkersApi::new(router.clone(), guard.clone(), dispatcher, sessions, gate.clone());
+    // Each direct session holds a sender, so the channel closes when the last one has ended.
+    let ((running, mut all_ended), direct) = (mpsc::channel::<()>(1), workers.clone());
+    let lines = lines.for_grpc(move |connection| {
+        let (workers, running) = (direct.clone(), running.clone());
+        tokio::spawn(async move {
+            workers.serve_direct(connection).await;
+            drop(running);
+        });
+    });
     let workers = WorkersServer::new(workers)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX * 2);
@@ -255,5 +264,7 @@ async fn serve_api(
         .add_service(BackupsServer::new(backups))
         .add_service(FilesServer::new(files))
         .serve_with_incoming_shutdown(lines, async move { drop(stopping.wait_for(|s| *s).await) })
-        .await
+        .await?;
+    all_ended.recv().await;
+    Ok(())
 }

@@ -8,6 +8,7 @@ use moso_client::v1::{
     Heartbeat, HeartbeatReply, Hello, JobResult, Lease, LeaseReply, LeaseRequest, NodeFrame, ResultAck, WorkerFrame,
 };
 use moso_proto::body_type::PROCESSES;
+use moso_proto::direct::{ALPN, Direct, Record};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::version::TLS12;
@@ -72,6 +73,23 @@ pub async fn channel(cluster: &Cluster, node: usize) -> Channel {
         async move { connect(config, &address).await.map(TokioIo::new) }
     });
     Endpoint::from_static("http://node").connect_with_connector(connector).await.unwrap()
+}
+
+/// A direct connection to the first node, and the node's answer to this `authorization` header.
+pub async fn direct(cluster: &Cluster, authorization: &str) -> (Direct<TlsStream<TcpStream>>, String) {
+    let config = config(&cluster.nodes.credentials().unwrap().ca, ALPN);
+    let mut direct = Direct::new(connect(config, &cluster.nodes.addrs()[0]).await.unwrap(), DEADLINE);
+    direct.queue_text(authorization);
+    match read(&mut direct).await {
+        Some(Record::Text(answer)) => (direct, answer),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The next record, or `None` if the node has closed the connection.
+pub async fn read(direct: &mut Direct<TlsStream<TcpStream>>) -> Option<Record<NodeFrame>> {
+    let read = std::future::poll_fn(|context| direct.poll_read(context, usize::MAX));
+    tokio::time::timeout(DEADLINE, read).await.unwrap().ok().flatten()
 }
 
 pub fn hello(session: u64, key: u32) -> Hello {

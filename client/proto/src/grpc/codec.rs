@@ -2,7 +2,7 @@
 
 use crate::shape::{List, Shape, too_long};
 use crate::{Code, META_CODE};
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use prost::Message;
 use std::marker::PhantomData;
 use tonic::Status;
@@ -64,13 +64,15 @@ impl<U: Message + Default + Shape> Decoder for Reader<U> {
 
     fn decode(&mut self, buf: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         // A slice of the receive buffer, not a copy.
-        let bytes = buf.copy_to_bytes(buf.remaining());
-        if let Some(list) = too_long::<U>(&bytes) {
-            return Err(refusal(list));
-        }
-        let message = U::decode(bytes);
-        message.map(Some).map_err(|error| coded(Code::Invalid, format!("cannot decode the message: {error}")))
+        decode(buf.copy_to_bytes(buf.remaining())).map(Some)
     }
+}
+
+pub(crate) fn decode<U: Message + Default + Shape>(bytes: Bytes) -> Result<U, Status> {
+    if let Some(list) = too_long::<U>(&bytes) {
+        return Err(refusal(list));
+    }
+    U::decode(bytes).map_err(|error| coded(Code::Invalid, format!("cannot decode the message: {error}")))
 }
 
 fn refusal(list: &List) -> Status {

@@ -6,5 +6,7 @@ pub mod admission;
 pub mod codec;
 #[cfg(any(feature = "client", feature = "server"))]
 pub mod corked;
+#[cfg(any(feature = "client", feature = "server"))]
+pub mod direct;
 #[cfg(feature = "messages")]
 pub mod shape;

@@ -35,6 +35,7 @@ impl Run {
     /// this node arrive at once, and in a rolling restart it may have to move again.
     pub(super) fn on_dismissal(&mut self, now: Instant) {
         tracing::info!(node = self.session.node(), "the node asked this worker to switch to another node");
+        self.advice.cancel();
         self.heartbeat_at = now;
         self.move_at.get_or_insert(if self.held.is_empty() { now } else { now + LAST_HEARTBEAT_TIMEOUT });
     }
@@ -52,6 +53,7 @@ impl Run {
     /// Replaces the current stream.
     pub(super) fn reconnect(&mut self, now: Instant) {
         (self.disconnected_at, self.move_at) = (now, None);
+        self.advice.cancel();
         if now.duration_since(self.connected_at) >= STREAM_SHORT {
             self.reconnect_backoff.reset();
         }

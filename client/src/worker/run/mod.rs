@@ -335,6 +335,7 @@ impl Run {
         if !frame.advised_node.is_empty() {
             self.on_advice(&frame.advised_node, now);
         }
+        self.count_frame(now);
         if frame.drain {
             self.on_dismissal(now);
         }

@@ -50,9 +50,9 @@ pub(super) fn load(files: &Files) -> Result<Loaded, String> {
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(|error| wrong("tls_cert", &files.cert, format!("it does not match tls_key: {error}")))
     };
-    let with_protocol = |protocol: &[u8]| -> Result<Arc<ServerConfig>, String> {
+    let with_protocols = |protocols: &[&[u8]]| -> Result<Arc<ServerConfig>, String> {
         let mut config = server(false)?;
-        config.alpn_protocols = vec![protocol.to_vec()];
+        config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         Ok(Arc::new(config))
     };
     // Nodes stay connected, so resuming sessions would gain nothing, and certificates must be verified each time.
@@ -60,8 +60,8 @@ pub(super) fn load(files: &Files) -> Result<Loaded, String> {
     peer.send_tls13_tickets = 0;
     let dial = dial(provider.clone(), roots.clone(), &chain, &key).map_err(|e| wrong("tls_cert", &files.cert, e))?;
     Ok(Loaded {
-        api: with_protocol(b"h2")?,
-        http: with_protocol(b"http/1.1")?,
+        api: with_protocols(&[b"h2", moso_proto::direct::ALPN])?,
+        http: with_protocols(&[b"http/1.1"])?,
         peer: Arc::new(peer),
         dial: Arc::new(dial),
         chain,

@@ -26,6 +26,7 @@ pub struct Caller {
 pub struct MaybeTlsStream {
     stream: Box<dyn Stream>,
     caller: Caller,
+    is_direct: bool,
 }
 
 pub type ReadSide = Box<dyn AsyncRead + Send + Unpin>;
@@ -52,7 +53,7 @@ impl Stream for TlsStream<TcpStream> {
 impl MaybeTlsStream {
     pub fn plain(stream: TcpStream) -> Self {
         let caller = Caller { address: stream.peer_addr().ok(), certificate: None, certified_until_s: 0 };
-        MaybeTlsStream { stream: Box::new(stream), caller }
+        MaybeTlsStream { stream: Box::new(stream), caller, is_direct: false }
     }
 
     pub fn tls(stream: TlsStream<TcpStream>) -> Self {
@@ -63,7 +64,13 @@ impl MaybeTlsStream {
         let first = session.peer_certificates().and_then(|chain| Certificate::read(chain.first()?).ok());
         let certified_until_s = first.map_or(0, |first| first.end_ms / 1_000);
         let caller = Caller { address: tcp.peer_addr().ok(), certificate, certified_until_s };
-        MaybeTlsStream { stream: Box::new(stream), caller }
+        let is_direct = session.alpn_protocol() == Some(moso_proto::direct::ALPN);
+        MaybeTlsStream { stream: Box::new(stream), caller, is_direct }
+    }
+
+    /// Whether the client has chosen [`moso_proto::direct`] instead of HTTP/2.
+    pub fn is_direct(&self) -> bool {
+        self.is_direct
     }
 
     pub fn caller(&self) -> &Caller {

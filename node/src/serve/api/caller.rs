@@ -55,6 +55,22 @@ pub fn identify(guard: &Guard, mut request: Request<()>) -> Result<Request<()>, 
     }
 }
 
+/// Identifies the caller of a direct connection, as if it had made a call with this header.
+pub fn identify_direct(
+    guard: &Guard,
+    connection: &Arc<Connection>,
+    authorization: &str,
+) -> Result<Arc<Principal>, Status> {
+    let mut request = Request::new(());
+    if !authorization.is_empty() {
+        let value = authorization.parse().map_err(|_| status_of(invalid("the token contains invalid characters")))?;
+        request.metadata_mut().insert(AUTHORIZATION, value);
+    }
+    request.extensions_mut().insert(connection.caller().clone());
+    request.extensions_mut().insert(connection.clone());
+    caller(&identify(guard, request)?)
+}
+
 fn lease(text: &str) -> Option<(u64, u32)> {
     let (job, attempt) = text.split_once('.')?;
     job.parse().ok().zip(attempt.parse().ok())

@@ -6,8 +6,9 @@ mod advice;
 mod leasing;
 mod lost_output;
 mod progress;
+mod stream;
 
-use super::caller::{caller, over_now};
+use super::caller::{caller, identify_direct, over_now};
 use super::frames::{
     Measured, ShardMeasures, fault_of, fill, measured, merge, push_into, read, refusal, settle, split, tobekilled,
 };
@@ -15,11 +16,14 @@ use super::{check, offer};
 use crate::coordination::dispatch::{Dispatcher, Leases};
 use crate::coordination::router::Router;
 use crate::model::calls::{HeartbeatAnswer, HeartbeatCall};
+use crate::net::tls::MaybeTlsStream;
 use crate::net::woken::{Woken, when_woken};
-use crate::serve::gate::connection::Connection;
+use crate::serve::gate::connection::{Connection, Guarded};
+use crate::serve::gate::direct::DirectCall;
 use crate::serve::gate::{Gate, Held, Reason, share};
 use crate::serve::identity::Guard;
 use crate::serve::status::{invalid, status};
+use crate::shared_state::Counters;
 use crate::shared_state::registry::Seen;
 use crate::shared_state::sessions::reads::OutputReads;
 use crate::shared_state::sessions::{PUSHES, Push, STREAMS_MAX, Sessions};
@@ -38,36 +42,18 @@ use progress::InProgress;
 use prost::Message as _;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::Poll;
+use stream::{Frames, Gone, Out, Stream, Transport};
 use tokio::sync::{Semaphore, mpsc};
-use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Maximum frames queued for a worker. Each may contain the bodies of many jobs. The session ends if the worker does
-/// not read them.
-const SEND_QUEUE: usize = 4;
 /// Maximum jobs in one heartbeat.
 const BEATS_MAX: usize = 100_000;
 /// Maximum heartbeats that ask every shard for lost leases at the same time. Further ones only renew their leases, and
 /// their workers ask again later. Otherwise the workers of a stopped node would crowd out each other's heartbeats.
 const SETTLING_MAX: usize = 8;
-
-/// A frame to a worker.
-struct Out {
-    frame: Result<v1::NodeFrame, Status>,
-    /// Put into the frame when the stream takes it.
-    leases: Leases,
-    /// Memory for the frame.
-    held: Held,
-}
-
-impl Out {
-    fn new(frame: Result<v1::NodeFrame, Status>) -> Self {
-        Out { frame, leases: Leases::default(), held: Held::default() }
-    }
-}
 
 #[derive(Clone)]
 pub struct WorkersApi {
@@ -103,53 +89,41 @@ impl Workers for WorkersApi {
         request: Request<Streaming<v1::WorkerFrame>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let who = caller(&request)?;
-        let (send, frames) = mpsc::channel(SEND_QUEUE);
-        let api = self.clone();
-        tokio::spawn(async move {
-            let connection = request.extensions().get::<Arc<Connection>>().cloned();
-            let mut inbound = request.into_inner();
-            if let Err(fault) = api.serve(who, &mut inbound, &send, connection).await {
-                let status = status(fault, &api.router.node_state.meta.load());
-                let _ = send.send_timeout(Out::new(Err(status)), SLOW_MAX).await;
-            }
-        });
-        Ok(Response::new(Frames { frames, held: Held::default() }))
-    }
-}
-
-/// The frames to a worker. Leases in frames that it never reads go back to their shards.
-pub struct Frames {
-    frames: mpsc::Receiver<Out>,
-    /// Memory for the frame that is being sent.
-    held: Held,
-}
-
-impl Stream for Frames {
-    type Item = Result<v1::NodeFrame, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.frames.poll_recv(context).map(|out| {
-            // The previous frame has been sent.
-            self.held = Held::default();
-            let Out { mut frame, leases, held } = out?;
-            self.held = held;
-            if let Ok(v1::NodeFrame { lease: Some(reply), .. }) = &mut frame {
-                reply.leases = leases.delivered();
-            }
-            Some(frame)
-        })
+        let ((send, frames), connection) = (Frames::new(), request.extensions().get::<Arc<Connection>>().cloned());
+        tokio::spawn(self.clone().serve(who, Transport::Grpc(request.into_inner(), send), connection));
+        Ok(Response::new(frames))
     }
 }
 
 impl WorkersApi {
-    async fn serve(
+    /// Serves the session of a [direct](moso_proto::direct) connection.
+    pub async fn serve_direct(self, io: Guarded<MaybeTlsStream>) {
+        let Some((mut call, authorization)) = DirectCall::begin(io, self.gate.clone()).await else { return };
+        let connection = call.connection().clone();
+        match identify_direct(&self.guard, &connection, &authorization) {
+            Ok(who) => {
+                Counters::add(&self.router.node_state.counters.direct_sessions, 1);
+                call.accept();
+                self.serve(who, Transport::Direct(call), Some(connection)).await;
+            }
+            Err(status) => call.end(Some(status.message())).await,
+        }
+    }
+
+    async fn serve(self, who: Arc<Principal>, transport: Transport, connection: Option<Arc<Connection>>) {
+        let mut stream = Stream::new(transport).await;
+        let fault = self.run_session(who, &mut stream, connection).await.err();
+        stream.end(fault.map(|fault| status(fault, &self.router.node_state.meta.load()))).await;
+    }
+
+    async fn run_session(
         &self,
         who: Arc<Principal>,
-        inbound: &mut Streaming<v1::WorkerFrame>,
-        send: &mpsc::Sender<Out>,
+        stream: &mut Stream,
         connection: Option<Arc<Connection>>,
     ) -> Result<(), Fault> {
-        let Ok(Ok(Some(first))) = tokio::time::timeout(CALL_BEGIN_MAX, inbound.message()).await else { return Ok(()) };
+        let first = tokio::time::timeout(CALL_BEGIN_MAX, poll_fn(|_| stream.poll_frame(true))).await;
+        let Ok(Ok(Some(first))) = first else { return Ok(()) };
         let hello = first.hello.clone().ok_or_else(|| invalid("the first frame of a session must be a hello frame"))?;
         if hello.session == 0 {
             return Err(invalid("the session number must not be zero"));
@@ -161,9 +135,8 @@ impl WorkersApi {
         let worker: Arc<str> = check::name("worker", &name)?.into();
         // No other caller can have the number that this returns.
         let (own, session_key) = self.guard.session(&who, hello.session, hello.key)?;
-        if session_key != 0
-            && send.send(Out::new(Ok(v1::NodeFrame { session_key, ..v1::NodeFrame::default() }))).await.is_err()
-        {
+        let frame = v1::NodeFrame { session_key, ..v1::NodeFrame::default() };
+        if session_key != 0 && stream.send(Out { frame, ..Out::default() }).await.is_err() {
             return Ok(());
         }
         let (pushes, mut pushed) = mpsc::channel(PUSHES);
@@ -188,7 +161,7 @@ impl WorkersApi {
             reads_all_replies: hello.serves_output,
             reads: Mutex::new(OutputReads::new(hello.serves_output)),
         });
-        let result = session.run(first, inbound, &mut pushed, send).await;
+        let result = session.run(first, stream, &mut pushed).await;
         self.sessions.close(own, ticket);
         self.router.node_state.dispatch.registry().goes(&seen);
         result
@@ -216,15 +189,14 @@ impl Session {
     async fn run(
         self: &Arc<Self>,
         first: v1::WorkerFrame,
-        inbound: &mut Streaming<v1::WorkerFrame>,
+        stream: &mut Stream,
         pushed: &mut mpsc::Receiver<Push>,
-        send: &mpsc::Sender<Out>,
     ) -> Result<(), Fault> {
         let (mut parts, mut acks, mut window) = (InProgress::default(), HeldAcks::new(), Window::default());
-        let (mut leasing, arrived) = (Leasing::new(Woken::new().await), Woken::new().await);
+        let mut leasing = Leasing::new(Woken::new().await);
         let mut reading = self.take(first, &mut parts, &mut leasing, &mut acks)?;
         let (mut over, mut closed) =
-            (pin!(when_woken(self.api.guard.over(&self.who))), pin!(when_woken(send.closed())));
+            (pin!(when_woken(self.api.guard.over(&self.who))), pin!(when_woken(stream.closed())));
         loop {
             let mut out = v1::NodeFrame::default();
             let mut leases = Leases::default();
@@ -235,15 +207,15 @@ impl Session {
                 () = &mut closed => return Ok(()),
                 // The caller's token has expired or they were locked out. Reconnecting checks that.
                 () = &mut over => return Err(over_now()),
-                frame = poll_fn(|_| arrived.poll(|context| Pin::new(&mut *inbound).poll_next(context))), if room => match frame {
-                    Some(Ok(frame)) => {
+                frame = poll_fn(|_| stream.poll_frame(room)) => match frame {
+                    Ok(Some(frame)) => {
                         reading = self.take(frame, &mut parts, &mut leasing, &mut acks)?;
                         if reading {
                             continue;
                         }
                     }
-                    None => reading = false,
-                    Some(Err(_)) => return Ok(()),
+                    Ok(None) => reading = false,
+                    Err(Gone) => return Ok(()),
                 },
                 Some(part) = parts.next() => merge(&mut out, part),
                 () = acks.due() => {}
@@ -262,7 +234,7 @@ impl Session {
             }
             if let Some(mut out) = acks.pass(out, reading) {
                 self.advise(&mut out, &mut window);
-                if !self.give(out, leases, send, &mut leasing).await {
+                if self.give(out, leases, stream, &mut leasing).await.is_err() {
                     return Ok(());
                 }
             }
@@ -272,14 +244,14 @@ impl Session {
         }
     }
 
-    /// Queues a frame for the worker. `false`: the worker is gone or does not read.
+    /// Queues a frame for the worker. Fails if the worker is gone or does not read.
     async fn give(
         &self,
         mut frame: v1::NodeFrame,
         mut leases: Leases,
-        send: &mpsc::Sender<Out>,
+        stream: &mut Stream,
         leasing: &mut Leasing,
-    ) -> bool {
+    ) -> Result<(), Gone> {
         let gate = &self.api.gate;
         if let Some(connection) = &self.connection
             && (!leases.is_empty() || frame.results.as_ref().is_some_and(|results| !results.accepted.is_empty()))
@@ -303,24 +275,15 @@ impl Session {
             }
         }
         self.seen.takes(leases.len());
-        let out = match send.try_send(Out { frame: Ok(frame), leases, held }) {
-            Ok(()) => return true,
-            Err(mpsc::error::TrySendError::Closed(_)) => return false,
-            Err(mpsc::error::TrySendError::Full(out)) => out,
-        };
+        let Some(out) = stream.try_send(Out { frame, leases, held })? else { return Ok(()) };
         // Until there is room, the worker's stream is not read, and what it sends takes memory. If there is none, the
         // worker is disconnected at once. It reconnects with the same session.
-        let Ok(_window) = gate.hold(STREAM_WINDOW_BYTES as usize, share::RUNNING) else { return false };
+        let _window = gate.hold(STREAM_WINDOW_BYTES as usize, share::RUNNING).or(Err(Gone))?;
         leasing.detach();
-        match send.send_timeout(out, SLOW_MAX).await {
-            Ok(()) => true,
-            Err(error) => {
-                if matches!(error, mpsc::error::SendTimeoutError::Timeout(_)) {
-                    gate.refusals.count(Reason::SlowReader);
-                }
-                false
-            }
-        }
+        tokio::time::timeout(SLOW_MAX, stream.send(out)).await.unwrap_or_else(|_| {
+            gate.refusals.count(Reason::SlowReader);
+            Err(Gone)
+        })
     }
 
     /// Starts the work that a frame causes. `false`: it was the last frame.
@@ -467,35 +430,5 @@ impl Session {
             }
             v1::NodeFrame { results: Some(ack), ..v1::NodeFrame::default() }
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::coordination::dispatch::tests::{alone, leases};
-    use crate::shared_state::request::tests::released;
-    use futures::StreamExt as _;
-
-    fn frame(router: &Arc<Router>) -> Out {
-        let reply = v1::LeaseReply { request_id: 1, ..v1::LeaseReply::default() };
-        let frame = v1::NodeFrame { lease: Some(reply), ..v1::NodeFrame::default() };
-        Out { frame: Ok(frame), leases: leases(router), held: Held::default() }
-    }
-
-    #[tokio::test]
-    async fn leases_in_unread_frames_go_back() {
-        let (router, inbox) = alone().await;
-        let (send, frames) = mpsc::channel(SEND_QUEUE);
-        let mut frames = Frames { frames, held: Held::default() };
-        send.send(frame(&router)).await.unwrap_or_else(|_| panic!("the stream is open"));
-        send.send(frame(&router)).await.unwrap_or_else(|_| panic!("the stream is open"));
-        let read = frames.next().await.unwrap().unwrap();
-        assert_eq!(read.lease.unwrap().leases.len(), 1);
-        assert!(inbox.is_empty());
-        drop(frames);
-        tokio::task::yield_now().await;
-        assert_eq!(released(&inbox), Some((7, vec![5])));
-        assert!(inbox.is_empty(), "leases in the first frame belong to the worker");
     }
 }

@@ -165,6 +165,10 @@ pub struct Guarded<IO> {
 }
 
 impl<IO> Guarded<IO> {
+    pub fn io(&self) -> &IO {
+        &self.io
+    }
+
     pub fn connection(&self) -> &Arc<Connection> {
         &self.connection
     }

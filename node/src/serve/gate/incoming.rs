@@ -5,18 +5,17 @@ use super::limiter::ConnectionPermit;
 use crate::net::tls::{MaybeTlsStream, Port, Tls};
 use crate::serve::gate::connection::{Guarded, Use};
 use crate::serve::gate::limiter::ConnectionLimiter;
-use futures::Stream;
 use moso_base::supervisor::essential_until;
 use moso_proto::corked::Corked;
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::TlsStream;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
 
 /// Small replies to one connection share a write of up to this size.
 const WRITE_BYTES: usize = 32 << 10;
@@ -96,6 +95,20 @@ impl Incoming {
             None => std::future::pending().await,
         }
     }
+
+    /// The connections for the gRPC server. Those that are [direct](moso_proto::direct) go to `serve_direct`.
+    pub fn for_grpc(
+        self,
+        serve_direct: impl Fn(Guarded<MaybeTlsStream>),
+    ) -> impl Stream<Item = io::Result<Corked<Guarded<MaybeTlsStream>>>> {
+        ReceiverStream::new(self.connections).filter_map(move |connection| {
+            if connection.io().is_direct() {
+                serve_direct(connection);
+                return None;
+            }
+            Some(Ok(Corked::new(connection, WRITE_BYTES)))
+        })
+    }
 }
 
 async fn accept_tls(tls: &Tls, port: Port, stream: TcpStream, counts: &Counts) -> Option<MaybeTlsStream> {
@@ -117,17 +130,6 @@ async fn accept_tls(tls: &Tls, port: Port, stream: TcpStream, counts: &Counts) -
             counts.slow.fetch_add(1, Ordering::Relaxed);
             None
         }
-    }
-}
-
-/// For the gRPC server.
-impl Stream for Incoming {
-    type Item = io::Result<Corked<Guarded<MaybeTlsStream>>>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.connections
-            .poll_recv(context)
-            .map(|connection| connection.map(|connection| Ok(Corked::new(connection, WRITE_BYTES))))
     }
 }
 

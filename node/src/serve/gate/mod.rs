@@ -5,6 +5,7 @@
 //! connection.rs  closes silent, idle and slow connections
 //! kind.rs        decides which calls are admitted at which load
 //! call.rs        limits the time and memory of a call
+//! direct.rs      the same for a worker's session without HTTP/2
 //! framing.rs     finds the messages in a call's body
 //! pace.rs        backpressure: connections take turns while the node is overloaded
 //! memory.rs      limits the memory of all calls
@@ -17,6 +18,7 @@
 
 pub mod call;
 pub mod connection;
+pub mod direct;
 mod framing;
 pub mod http;
 pub mod incoming;
