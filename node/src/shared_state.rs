@@ -7,6 +7,7 @@ mod clocks;
 pub mod dispatch;
 pub mod ends;
 pub mod founding;
+mod head_start;
 pub mod health;
 pub mod inbox;
 pub mod live;
@@ -72,6 +73,9 @@ pub struct ShardSlot {
     pub index: ArcSwapOption<ReadyIndex>,
     /// The hints of that index.
     pub view: ShardView,
+    /// The fields of the shard's [`Service`](moso_queue::dispatch::spread::Service); only while it is led here.
+    pub commit_us: AtomicU64,
+    pub served_ms: AtomicU64,
     /// Only if this node has a replica.
     pub inbox: ArcSwapOption<Inbox<Request>>,
     /// Jobs taken from the index for a lease request that did not fit in the inbox. The reactor puts them back. There
@@ -119,6 +123,8 @@ impl ShardSlot {
             leader: Default::default(),
             index: Default::default(),
             view: Default::default(),
+            commit_us: Default::default(),
+            served_ms: Default::default(),
             inbox: Default::default(),
             returned: Default::default(),
             store: Default::default(),

@@ -67,12 +67,13 @@ pub fn receive_updates(node_state: &NodeState, from: u32, updates: &[(u16, Queue
     }
 }
 
-/// The current work of the changed queues.
+/// The current work of the changed queues, unless they have none and the other nodes know of none.
 fn collect_updates(node_state: &NodeState, changed: BTreeSet<(u16, u32)>) -> Vec<(u16, QueueHint)> {
-    let facts = node_state.facts();
+    let (facts, updates) = (node_state.facts(), node_state.dispatch.updates());
     let of = |(shard, queue)| {
         let slot = node_state.shard(shard)?;
-        Some((shard, slot.view.copy(queue, slot.index.load().as_ref()?, &facts)))
+        let hint = node_state.hint_for_others(slot, queue, slot.index.load().as_ref()?, &facts);
+        (hint.ready > 0 || updates.known.has_work(shard, queue)).then_some((shard, hint))
     };
     changed.into_iter().filter_map(of).collect()
 }
@@ -133,7 +134,8 @@ pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() 
     let (mut all_at, mut reports) = (Instant::now(), Reports::new(node_state.node));
     let (mut announcer, mut damper) = (None::<Announcer>, Damper::default());
     loop {
-        let (now, now_ms, changed) = (Instant::now(), node_state.clock.mono_ms(), node_state.dispatch.updates().take());
+        let (now, now_ms) = (Instant::now(), node_state.clock.mono_ms());
+        let changed = node_state.dispatch.updates().take(now_ms);
         let others: Vec<u32> = node_state.hints().keys().copied().collect();
         let is_awaited =
             |queue| others.iter().any(|&node| node_state.dispatch.offers().waiting_at(node, queue) > Some(0));
@@ -146,14 +148,14 @@ pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() 
             to_all = true;
         }
         let is_report_due = to_all || now >= all_at;
-        // A report that goes to all nodes makes updates unnecessary.
-        let needs_updates = !others.is_empty() && (announcer.is_some() || !is_report_due);
-        if let Some(changed) = changed.filter(|changed| needs_updates && !changed.is_empty()) {
-            let updates = collect_updates(&node_state, changed);
+        let changed = changed.filter(|changed| !others.is_empty() && !changed.is_empty());
+        let updates = changed.map_or_else(Vec::new, |changed| collect_updates(&node_state, changed));
+        if !updates.is_empty() {
             node_state.dispatch.updates().known.updates(&updates);
             if let Some(announcer) = &mut announcer {
                 updates.iter().for_each(|(shard, hint)| announcer.changed((*shard, hint.queue), hint.ready, now_ms));
-            } else {
+            } else if !is_report_due {
+                // In a small cluster, a report goes to all nodes, and so makes updates unnecessary.
                 let bytes = HintFrame::Work(updates).encode();
                 others.iter().for_each(|&to| peers.send_hints(to, bytes.clone()));
             }
@@ -169,7 +171,9 @@ pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() 
         if let Some(announcer) = &mut announcer {
             announce(&node_state, &peers, &others, announcer);
         }
-        let due_ms = announcer.as_ref().and_then(Announcer::due_ms).into_iter().chain(damper.due_ms()).min();
+        let due_ms =
+            [announcer.as_ref().and_then(Announcer::due_ms), damper.due_ms(), node_state.dispatch.updates().due_ms()];
+        let due_ms = due_ms.into_iter().flatten().min();
         let wake_at = due_ms.map_or(all_at, |ms| all_at.min(now + Duration::from_millis(ms.saturating_sub(now_ms))));
         let _ = tokio::time::timeout_at(wake_at, node_state.dispatch.updates().come()).await;
         if now.elapsed() < SPACING {

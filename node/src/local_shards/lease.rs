@@ -80,12 +80,23 @@ impl LocalShards {
             && let Some(index) = slot.index.load_full()
         {
             let busy = filter.sources.iter().filter(|&&source| !index.is_empty(source));
-            findings.left = Some(busy.map(|&source| slot.view.copy(source, &index, facts)).collect());
+            let left = busy.map(|&source| match is_remote {
+                true => self.node_state.hint_for_others(slot, source, &index, facts),
+                false => slot.view.copy(source, &index, facts),
+            });
+            findings.left = Some(left.filter(|hint| hint.ready > 0).collect());
         }
         if !jobs.is_empty() && self.node_state.dispatch.places().has_failures() {
             self.node_state.dispatch.places().change_health(|health| health.started(&filter.place, jobs.len() as u32));
         }
+        if !is_remote && !jobs.is_empty() {
+            self.note_served(shard, facts.mono_ms);
+        }
         Ok((self.hand_out_within(shard, jobs, &filter.queue, room)?, findings))
+    }
+
+    fn note_served(&self, shard: u16, now_ms: u64) {
+        self.node_state.shard(shard).inspect(|slot| slot.served_ms.store(now_ms, Ordering::Relaxed));
     }
 
     /// How many further shards can share a reply, if each must have room for a few of the largest recent bodies.
@@ -128,6 +139,7 @@ impl LocalShards {
 
     /// Converts leased jobs to the leases that their worker gets.
     pub fn hand_out(&self, shard: u16, jobs: LeasedJobs, queue: &QueueEntry) -> Result<Vec<v1::Lease>, Fault> {
+        self.note_served(shard, self.node_state.clock.mono_ms());
         self.hand_out_within(shard, jobs, queue, Room::of(&Selection::default()))
     }
 

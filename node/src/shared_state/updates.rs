@@ -21,6 +21,8 @@ const KEPT_MAX: usize = 65_536;
 /// What this node must report to the others at once.
 pub struct Updates {
     changed: ArrayQueue<(u16, u32)>,
+    /// Changes to report later, by the monotonic ms at which they are due.
+    later: SkipSet<(u64, u16, u32)>,
     all: AtomicBool,
     told: Notify,
     /// Queues whose work was not reported to the other nodes, because a request here was woken for it.
@@ -35,6 +37,7 @@ impl Default for Updates {
     fn default() -> Self {
         Updates {
             changed: ArrayQueue::new(CHANGES_MAX),
+            later: SkipSet::new(),
             all: AtomicBool::new(false),
             told: Notify::new(),
             kept: SkipSet::new(),
@@ -51,6 +54,20 @@ impl Updates {
             self.all.store(true, Ordering::Release);
         }
         self.told.notify_one();
+    }
+
+    /// Reports a queue's work at this monotonic time.
+    pub fn queue_at(&self, shard: u16, queue: u32, due_ms: u64) {
+        let is_first = self.due_ms().is_none_or(|first_ms| due_ms < first_ms);
+        self.later.get_or_insert((due_ms, shard, queue));
+        if is_first {
+            self.told.notify_one();
+        }
+    }
+
+    /// When [`Updates::take`] must be called even without further changes.
+    pub fn due_ms(&self) -> Option<u64> {
+        self.later.front().map(|first| first.0)
     }
 
     /// Reports that a queue has no work left in a shard, if the other nodes believe that it has some.
@@ -91,10 +108,14 @@ impl Updates {
     }
 
     /// Shards and queues that changed since the last call, each once. `None`: report everything.
-    pub fn take(&self) -> Option<BTreeSet<(u16, u32)>> {
+    pub fn take(&self, now_ms: u64) -> Option<BTreeSet<(u16, u32)>> {
         let all = self.all.swap(false, Ordering::AcqRel);
         // Changes that arrive during the loop are left for the next call.
-        let changed = (0..self.changed.len()).map_while(|_| self.changed.pop()).collect();
+        let mut changed: BTreeSet<_> = (0..self.changed.len()).map_while(|_| self.changed.pop()).collect();
+        for due in self.later.range(..(now_ms + 1, 0, 0)) {
+            changed.insert((due.1, due.2));
+            due.remove();
+        }
         (!all).then_some(changed)
     }
 }
@@ -217,7 +238,7 @@ impl NodeReport {
         found
     }
 
-    fn has_work(&self, shard: u16, queue: u32) -> bool {
+    pub fn has_work(&self, shard: u16, queue: u32) -> bool {
         let mut found = false;
         self.work(queue, |other, _| found |= other == shard);
         found
@@ -306,12 +327,22 @@ mod tests {
     #[test]
     fn each_change_is_told_once_and_too_many_as_everything() {
         let updates = Updates::default();
-        assert_eq!(updates.take(), Some(BTreeSet::new()));
+        assert_eq!(updates.take(0), Some(BTreeSet::new()));
         [(1, 7), (2, 7), (1, 7)].into_iter().for_each(|(shard, queue)| updates.queue(shard, queue));
-        assert_eq!(updates.take(), Some([(1, 7), (2, 7)].into()));
+        assert_eq!(updates.take(0), Some([(1, 7), (2, 7)].into()));
         updates.all();
-        assert_eq!((updates.take(), updates.take()), (None, Some(BTreeSet::new())));
+        assert_eq!((updates.take(0), updates.take(0)), (None, Some(BTreeSet::new())));
         (0..=CHANGES_MAX as u32).for_each(|queue| updates.queue(1, queue));
-        assert_eq!((updates.take(), updates.take()), (None, Some(BTreeSet::new())));
+        assert_eq!((updates.take(0), updates.take(0)), (None, Some(BTreeSet::new())));
+    }
+
+    #[test]
+    fn a_later_change_is_told_when_it_is_due() {
+        let updates = Updates::default();
+        updates.queue_at(1, 7, 20);
+        updates.queue_at(2, 7, 10);
+        assert_eq!((updates.take(9), updates.due_ms()), (Some(BTreeSet::new()), Some(10)));
+        assert_eq!((updates.take(10), updates.due_ms()), (Some([(2, 7)].into()), Some(20)));
+        assert_eq!((updates.take(30), updates.due_ms()), (Some([(1, 7)].into()), None));
     }
 }

@@ -1,8 +1,8 @@
 //! Busy workers move to the node from which their jobs come.
 
-use crate::common::{Cluster, eventually, task, until};
+use crate::common::{Cluster, eventually, in_shard, take_one, task, until};
 use moso_client::v1::WorkersRequest;
-use moso_client::{JobOutcome, Worker};
+use moso_client::{JobOutcome, NodeRef, SessionOptions, Submission, Worker};
 use moso_local::LocalOptions;
 use std::sync::{Arc, Mutex};
 
@@ -48,4 +48,23 @@ async fn busy_workers_move_to_the_leader_of_their_shard_and_run_each_job_once() 
     let mut runs = runs.lock().unwrap();
     runs.sort_unstable();
     assert_eq!(*runs, expected);
+}
+
+#[tokio::test]
+async fn a_new_job_of_a_split_queue_reaches_another_node_if_the_workers_at_its_home_are_busy() {
+    let cluster = Cluster::start_with(LocalOptions { shards: 2, ..LocalOptions::default() }).await;
+    cluster.queue("Q").await;
+    cluster.set_homes("Q", &[1, 2]).await;
+    let shards = cluster.client.cluster().await.unwrap().shards;
+    let leader = shards.iter().find(|shard| shard.shard == 1).unwrap().leader as usize;
+    let session_at = async |node| {
+        let options = SessionOptions { worker: format!("wn{node}"), node: Some(NodeRef::Index(node - 1)) };
+        cluster.client.session(options).await.unwrap()
+    };
+    let mut sessions = [session_at(leader).await, session_at(leader + 1).await];
+    for session in [0, 1].repeat(10) {
+        let job = cluster.client.submit(in_shard(Submission::new(task("Q")).job("x"), 1));
+        let (reply, lease) = tokio::join!(job, take_one(&mut sessions[session], "Q"));
+        assert_eq!(lease.job_id, reply.unwrap().first_job_id);
+    }
 }

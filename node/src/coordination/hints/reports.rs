@@ -36,11 +36,13 @@ fn collect(node_state: &NodeState) -> NodeHints {
     let shards = node_state
         .led_here()
         .map(|slot| {
-            let queues = slot
-                .index
-                .load()
-                .as_ref()
-                .map(|index| index.queues().map(|queue| slot.view.copy(queue, index, &facts)).collect::<Vec<_>>());
+            let queues = slot.index.load().as_ref().map(|index| {
+                index
+                    .queues()
+                    .map(|queue| node_state.hint_for_others(slot, queue, index, &facts))
+                    .filter(|hint| hint.ready > 0)
+                    .collect::<Vec<_>>()
+            });
             ShardHint { status: **slot.status.load(), queues: queues.unwrap_or_default() }
         })
         .collect();

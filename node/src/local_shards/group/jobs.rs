@@ -150,6 +150,7 @@ impl Kind for JobShard {
     fn publish(group: &mut Group<Self>, turned: &Turned, events: &mut Events, cx: &Context<'_>) -> Result<(), Error> {
         group.kind.stages.turned(turned, group.core().replica_ref().applied_index());
         let Some(slot) = cx.node_state.shard(group.shard) else { return Ok(()) };
+        slot.commit_us.store(group.kind.stages.commit_us, Ordering::Relaxed);
         group.publish_use(&cx.node_state.shards);
         if turned.restored {
             slot.store.store(Some(group.store.current().clone()));

@@ -19,8 +19,11 @@ pub struct Stages {
     apply: Histogram,
     /// When entries were last applied.
     pub applied_us: u64,
+    /// A moving average of the time from an entry's first command to its replies.
+    pub commit_us: u64,
     gathered: Option<u64>,
-    proposed: VecDeque<(u64, u64)>,
+    /// The index of each entry, when its first command came, and when it was proposed.
+    proposed: VecDeque<(u64, u64, u64)>,
 }
 
 impl Default for Stages {
@@ -33,6 +36,7 @@ impl Default for Stages {
             commit: stage("commit"),
             apply: stage("apply"),
             applied_us: 0,
+            commit_us: 0,
             gathered: None,
             proposed: VecDeque::new(),
         }
@@ -46,14 +50,13 @@ impl Stages {
     }
 
     fn proposed(&mut self, index: u64, now: u64) {
-        if let Some(first) = self.gathered.take() {
-            self.batch.record(seconds(first, now));
-        }
-        self.proposed.push_back((index, now));
+        let first = self.gathered.take().inspect(|first| self.batch.record(seconds(*first, now)));
+        self.proposed.push_back((index, first.unwrap_or(now), now));
     }
 
     fn applied(&mut self, index: u64) {
-        while let Some((_, since)) = self.proposed.front().filter(|(proposed, _)| *proposed <= index) {
+        while let Some((_, first, since)) = self.proposed.front().filter(|(proposed, ..)| *proposed <= index) {
+            self.commit_us = (15 * self.commit_us + self.applied_us.saturating_sub(*first)) / 16;
             self.quorum.record(seconds(*since, self.applied_us));
             self.proposed.pop_front();
         }

@@ -16,6 +16,7 @@ mod wide;
 pub use fill::SHARDS_MAX;
 pub use ledger::Ledger;
 pub use order::Dice;
+pub(super) use order::TOLERANCE_MS;
 pub use wide::{Capacity, WideJob};
 
 use super::caps::Capped;

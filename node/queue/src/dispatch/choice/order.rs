@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 
 /// Tasks whose due times differ by at most this much may start in any order, ms. This lets a busy node serve its
 /// workers from the shards that it leads, and absorbs the delay of hints.
-pub(super) const TOLERANCE_MS: u64 = 1_000;
+pub(in crate::dispatch) const TOLERANCE_MS: u64 = 1_000;
 /// A task counts as overtaken once its owner was served a task that was due this much later, ms.
 const OVERTAKEN_MS: u64 = 10_000;
 /// One in this many choices among equal shards ignores where they are led, so that no remote shard is starved.

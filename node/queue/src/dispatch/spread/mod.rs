@@ -6,12 +6,14 @@
 
 mod announcer;
 mod damper;
+mod head_start;
 mod repeats;
 #[cfg(test)]
 mod tests;
 
 pub use announcer::{Announcer, Source};
 pub use damper::Damper;
+pub use head_start::Service;
 pub use repeats::Repeats;
 
 /// Interval between a node's full reports, ms.
