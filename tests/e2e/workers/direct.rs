@@ -19,7 +19,8 @@ async fn direct_sessions(cluster: &Cluster, node: u32) -> u64 {
 async fn a_busy_worker_runs_each_job_once_on_direct_connections_and_outlives_their_nodes() {
     let mut cluster = Cluster::production().await;
     cluster.queue("Q").await;
-    let client = user(&cluster, "site", &[], &["worker"]).await;
+    cluster.set("body_bytes_max", LARGE_BYTES as u64).await;
+    let client = user(&cluster, "site", &[], &["worker:Q"]).await;
     let (worker, runs) = (Worker::new(&client).queue("Q").slots(1), Arc::new(Mutex::new(Vec::new())));
     let (handle, noted) = (worker.handle(), runs.clone());
     let running = tokio::spawn(worker.run(move |job| {
