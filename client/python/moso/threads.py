@@ -8,13 +8,12 @@ import contextvars
 import inspect
 import queue
 import selectors
-import signal
 import threading
 import traceback
 from collections.abc import Callable, Iterator
 from typing import Generic, TypeVar
 
-from . import _native
+from . import _native, signals
 from .waiting import log
 
 J = TypeVar("J")
@@ -101,7 +100,7 @@ class ThreadedWorker(abc.ABC, Generic[J]):
         Returns the numbers of jobs that have finished and failed. Raises `moso.Error` if a job ignores `must_stop` for
         longer than `stop_timeout`. The program should then exit, because nothing else stops that job's thread.
         """
-        with self._session() as (running, threads), self._handling_signals(), selectors.DefaultSelector() as selector:
+        with self._session() as (running, threads), signals.handling(self._on_signal), selectors.DefaultSelector() as selector:
             try:
                 selector.register(running, selectors.EVENT_READ)
                 while True:
@@ -128,17 +127,6 @@ class ThreadedWorker(abc.ABC, Generic[J]):
             running.stop(True)
             threads.close()
             self._running = self._stops = None
-
-    @contextlib.contextmanager
-    def _handling_signals(self) -> Iterator[None]:
-        is_main = threading.current_thread() is threading.main_thread()
-        numbers = [signal.SIGINT, signal.SIGTERM] if is_main else []
-        before = {number: signal.signal(number, self._on_signal) for number in numbers}
-        try:
-            yield
-        finally:
-            for number, handler in before.items():
-                signal.signal(number, signal.SIG_DFL if handler is None else handler)
 
     def _on_signal(self, number: int, frame: object) -> None:
         if self._stops:

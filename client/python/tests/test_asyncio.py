@@ -367,6 +367,32 @@ def test_a_signal_cancels_handlers_after_the_shutdown_timeout(queue: Queue) -> N
     until(lambda: job.status()["state"] == "ready")
 
 
+FORKS = """
+import moso, multiprocessing, sys, time
+
+worker = moso.Queue(sys.argv[1]).worker()
+
+@worker.handle("fork")
+def fork(*_):
+    children = []
+    for _ in range(20):
+        children.append(multiprocessing.get_context("fork").Process(target=time.sleep, args=[3600], daemon=True))
+        children[-1].start()
+        children[-1].terminate()
+        children[-1].join()
+    worker.stop()
+    return [child.exitcode for child in children]
+
+worker.run()
+"""
+
+
+def test_a_process_that_a_job_forks_can_be_terminated(queue: Queue) -> None:
+    job = moso.Queue(queue.name).enqueue("fork", max_attempts=1)
+    printed(FORKS, queue.name, env=as_operator(queue))
+    assert job.output() == [-signal.SIGTERM] * 20
+
+
 def test_a_handler_that_ignores_its_cancellation_ends_the_worker(queue: Queue) -> None:
     async def ignore(*_: object) -> None:
         worker.stop(at_once=True)

@@ -6,7 +6,7 @@ import functools
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from .. import _native
+from .. import _native, signals
 from ..threads import ThreadedWorker, Threads
 from .attempts import Attempt, Layers
 from .context import Context
@@ -102,7 +102,7 @@ class QueueWorker(ThreadedWorker[_native.TypedJob]):
             pass
         else:
             raise RuntimeError("this thread already runs an event loop: use `await worker.run_async()`")
-        with self._session() as (running, threads), self._handling_signals():
+        with self._session() as (running, threads), signals.handling(self._on_signal):
             # Only the third Ctrl-C cancels this.
             return asyncio.run(self._serve_async(running, threads, waits_if_cancelled=False))
 
