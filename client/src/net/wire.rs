@@ -218,6 +218,7 @@ impl Wire {
                 Ok(Some(Record::Message(frame))) => Ok(frame),
                 Ok(Some(Record::Text(reason))) => Err(reason),
                 Ok(None) => Err(closed()),
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err("the connection was closed".into()),
                 Err(error) => Err(error.to_string()),
             },
         })

@@ -45,7 +45,8 @@ async fn a_session_gets_only_its_own_queues_and_ends_when_its_user_is_locked_out
 #[tokio::test]
 async fn a_message_that_is_too_large_ends_the_connection() {
     let cluster = node().await;
-    let (mut connection, _) = direct(&cluster, &format!("Bearer {}", token(&cluster, "site", &[], &["worker:Q"]))).await;
+    let (mut connection, _) =
+        direct(&cluster, &format!("Bearer {}", token(&cluster, "site", &[], &["worker:Q"]))).await;
     let hello = Hello { worker: "w".repeat(MESSAGE_BYTES_MAX), ..hello(7, 0) };
     connection.queue(&WorkerFrame { hello: Some(hello), ..WorkerFrame::default() });
     assert_eq!(read(&mut connection).await, None);
