@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 /// Maximum entries of a queue. It is enough to know that there are other machines, not all of them.
 const ASKERS_MAX: usize = 8;
+/// If two machines of a kind have asked within this time, ms, a third one in a full list tells other nodes nothing.
+const RECENT_MS: u64 = 10_000;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Asker {
@@ -27,7 +29,8 @@ pub struct Askers {
 }
 
 impl Askers {
-    /// Returns whether this machine with this kind of offer is new.
+    /// Returns whether other nodes should hear of it at once. The machines of a large queue keep displacing each other
+    /// from its list, so not every new entry is news.
     pub fn note(&mut self, queue: u32, asker: Asker) -> bool {
         self.arrivals.arrived(queue, asker.at_ms);
         let askers = self.by_queue.entry(queue).or_default();
@@ -39,6 +42,12 @@ impl Askers {
             }
             return is_new;
         }
+        let stands_in = |other: &&Asker| {
+            // Zero stands for no limit, and wraps around to the largest value.
+            let is_as_large = other.offer.memory_mib.wrapping_sub(1) >= asker.offer.memory_mib.wrapping_sub(1);
+            is_as_large && asker.at_ms < other.at_ms + RECENT_MS && is_same_kind(&other.offer, &asker.offer)
+        };
+        let is_news = askers.len() < ASKERS_MAX || askers.iter().filter(stands_in).nth(1).is_none();
         askers.push(asker);
         if askers.len() > ASKERS_MAX {
             // A rare kind of worker stays known beside a thousand others.
@@ -49,7 +58,7 @@ impl Askers {
             let oldest = by_age.iter().copied().find(|&at| !is_rare(&askers[at])).or(by_age.first().copied());
             askers.remove(oldest.unwrap_or(0));
         }
-        true
+        is_news
     }
 
     /// Notes that a job would wait for a queue without workers. `false`: jobs have waited for `limit_ms` in vain.
@@ -78,4 +87,22 @@ impl Askers {
 fn is_same_kind(a: &WorkerOffer, b: &WorkerOffer) -> bool {
     (a.cores, &a.resource_type, &a.tags) == (b.cores, &b.resource_type, &b.tags)
         && (&a.label, &a.owner, &a.body_types, &a.counts) == (&b.label, &b.owner, &b.body_types, &b.counts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_machines_of_a_large_queue_are_news_only_if_they_differ_or_end_a_silence() {
+        let mut askers = Askers::default();
+        let mut is_news = |machine: usize, cores, memory_mib, at_ms| {
+            let offer = WorkerOffer { cores, memory_mib, ..WorkerOffer::default() };
+            askers.note(1, Asker { machine: machine.to_string().into(), offer, at_ms, from: 0 })
+        };
+        let news = (0..1_000).filter(|nth| is_news(nth % 100, 8, 4_000, *nth as u64)).count();
+        assert_eq!(news, ASKERS_MAX);
+        assert!(is_news(100, 64, 4_000, 1_000) && is_news(101, 8, 9_000, 1_000) && is_news(102, 8, 0, 1_000));
+        assert_eq!([103, 104, 105].map(|machine| is_news(machine, 8, 4_000, 1_000 + RECENT_MS)), [true, true, false]);
+    }
 }
