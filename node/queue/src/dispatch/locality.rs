@@ -47,9 +47,9 @@ impl Window {
         (now_ms < began_ms + WINDOW_MS_MAX).then_some(origins)
     }
 
-    /// Whether at least half of the worker's jobs have lately come from its own node.
+    /// Whether at least three quarters of the worker's jobs have lately come from its own node.
     pub fn is_mostly_local(&self) -> bool {
-        self.local >= 500
+        self.local >= 750
     }
 }
 
@@ -117,9 +117,9 @@ mod tests {
             window.turn(1, 0);
             window.is_mostly_local()
         };
+        assert!(!after(2) && !after(1) && (0..8).any(|_| after(1)));
+        assert!([1, 1, 1, 1, 1, 1, 1, 2].repeat(10).into_iter().all(&mut after));
         assert!(!after(2));
-        assert!([1, 1, 1, 2].repeat(10).into_iter().all(&mut after));
-        assert!(after(2) && !(0..4).all(|_| after(2)));
     }
 
     #[test]
