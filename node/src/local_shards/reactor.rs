@@ -23,6 +23,8 @@ use std::sync::Arc;
 
 /// A reactor is busy if its turns take this much of the time.
 const BUSY_PERMILLE: u64 = 50;
+/// From this much CPU time on, the reactor's thread limits the rate. It then leaves syncs to the log writer.
+const HOT_PERMILLE: u64 = 500;
 /// A busy reactor yields this often between turns, because a request passes several tasks on its way from the socket.
 const YIELDS_BUSY: u32 = 3;
 
@@ -34,6 +36,8 @@ const SHARING_MIN: usize = 7;
 enum Load {
     Light,
     Busy,
+    /// Busy, on a thread that has no time to wait for syncs.
+    Hot,
     /// Busy, on the only node. With no followers to wait for during a sync, the reactor leaves syncs to the log writer
     /// and continues.
     BusyAlone,
@@ -73,7 +77,7 @@ impl Reactor {
     pub async fn run(mut self) -> Result<(), Error> {
         let mut dirty: Vec<u16> = self.groups.keys().copied().collect();
         let turn_time = metrics::histogram!("moso_stage_seconds", "stage" => "turn");
-        let (mut worked_us, mut load) = (0, Load::Light);
+        let (mut worked_us, mut load, mut ticked_ms) = (0, Load::Light, 0);
         let (bell, mut alarm) = (self.mailbox.bell(), Alarm::new(self.clock));
         loop {
             // This turn takes everything for which the reactor was woken so far.
@@ -90,7 +94,7 @@ impl Reactor {
             self.take_mail(&mut dirty);
             self.take_requests(&bell, &mut dirty);
             if self.ticks.take_due(now, start.is_idle) {
-                load = self.load(std::mem::take(&mut worked_us));
+                load = self.load(std::mem::take(&mut worked_us), now - std::mem::replace(&mut ticked_ms, now));
                 self.tick(now, &mut dirty)?;
             }
             if now >= self.moves.due_ms() {
@@ -123,18 +127,20 @@ impl Reactor {
         let yields = match load {
             Load::Light => u32::from(!has_slept),
             Load::BusyAlone => 1,
-            Load::Busy => YIELDS_BUSY,
+            Load::Busy | Load::Hot => YIELDS_BUSY,
         };
         for _ in 0..yields {
             tokio::task::yield_now().await;
         }
     }
 
-    /// `worked_us`: duration of the turns since the last tick.
-    fn load(&self, worked_us: u64) -> Load {
+    /// `worked_us`: duration of the turns in the `passed_ms` since the last tick.
+    fn load(&self, worked_us: u64, passed_ms: u64) -> Load {
+        let is_hot = self.node_state.load.note_reactor(self.number) / slowdown() >= passed_ms * HOT_PERMILLE;
         let busy = worked_us / slowdown() >= self.ticks.tick_ms * BUSY_PERMILLE;
         match (busy, self.node_state.hints().is_empty()) {
             (false, _) => Load::Light,
+            (true, false) if is_hot => Load::Hot,
             (true, false) => Load::Busy,
             (true, true) => Load::BusyAlone,
         }
@@ -182,7 +188,6 @@ impl Reactor {
     }
 
     fn tick(&mut self, now: u64, dirty: &mut Vec<u16>) -> Result<(), Error> {
-        self.node_state.load.note_reactor(self.number);
         self.refresh_policy();
         self.end_retired();
         let draining = self.mailbox.is_draining();
@@ -330,7 +335,7 @@ impl Reactor {
             }
         }
         self.outbound.flush();
-        self.log.begin((load != Load::BusyAlone).then_some(&self.blocking));
+        self.log.begin(matches!(load, Load::Light | Load::Busy).then_some(&self.blocking));
         Ok(())
     }
 }

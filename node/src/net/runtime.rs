@@ -3,7 +3,7 @@
 //!
 //! If a call hangs, a standby thread runs the tasks until it returns. So a node whose disk hangs still answers.
 //!
-//! A busy node without peers leaves all syncs to the log writer.
+//! A thread that is short of time leaves all syncs to the log writer, and so does a busy node without peers.
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 use futures::task::AtomicWaker;

@@ -58,9 +58,10 @@ impl Load {
         }
     }
 
-    /// Call this regularly on the reactor's thread.
-    pub fn note_reactor(&self, reactor: usize) {
-        self.reactors_us.get(reactor).inspect(|used| used.store(process::thread_cpu_us(), Relaxed));
+    /// Call this regularly on the reactor's thread. Returns the CPU time of that thread since the last call, µs.
+    pub fn note_reactor(&self, reactor: usize) -> u64 {
+        let used_us = process::thread_cpu_us();
+        self.reactors_us.get(reactor).map_or(0, |before| used_us.saturating_sub(before.swap(used_us, Relaxed)))
     }
 
     pub fn report(&self, now_us: u64) -> LoadReport {
