@@ -22,7 +22,9 @@ use std::sync::Arc;
     reason = "ring has no post-quantum key exchange, but tokens and certificates already depend on it"
 )]
 pub fn provider() -> CryptoProvider {
-    ring::default_provider()
+    // The default begins with P-384. It costs many times as much, which matters when thousands of workers reconnect.
+    let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
+    CryptoProvider { kx_groups, ..ring::default_provider() }
 }
 
 /// The CA certificates of the operating system. A minimal container has none.
@@ -129,5 +131,10 @@ mod tests {
             assert!(!accepts(Some(&other), "s3.example", 2025));
             assert!(!accepts(None, "s3.example", 2025));
         }
+    }
+
+    #[test]
+    fn the_preferred_key_exchange_is_a_cheap_one() {
+        assert_eq!(provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
     }
 }
