@@ -31,9 +31,13 @@ use moso_proto::grant::{Named, Subject};
 use rustls::pki_types::{CertificateDer, IpAddr, Ipv4Addr, ServerName};
 use std::path::PathBuf;
 use std::sync::Arc;
+use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use validity::{Announcer, Validity};
+
+/// Size of a read from another node. rustls alone would make a system call for every 4 KiB of an entry.
+const PEER_READ_BYTES: usize = 64 << 10;
 
 /// PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,11 +126,12 @@ impl Tls {
 
     /// Accepts a connection from another node. Returns the node's number, from its certificate.
     pub(crate) async fn accept_peer(&self, stream: TcpStream) -> std::result::Result<(u32, MaybeTlsStream), String> {
-        let stream = self.acceptor(Port::Peer).accept(stream).await;
+        let address = stream.peer_addr().ok();
+        let stream = self.acceptor(Port::Peer).accept(BufReader::with_capacity(PEER_READ_BYTES, stream)).await;
         let stream =
             stream.map_err(|error| format!("a connection failed to authenticate as a node: {}", explain(&error)))?;
         let node = self.node_of(stream.get_ref().1.peer_certificates())?;
-        Ok((node, MaybeTlsStream::tls(TlsStream::Server(stream))))
+        Ok((node, MaybeTlsStream::tls(TlsStream::Server(stream), address)))
     }
 
     /// Authenticates a connection to another node. Returns the node's number, from its certificate.
@@ -134,10 +139,11 @@ impl Tls {
         let config = self.loaded.load().dial.clone();
         // Nodes are identified by number, not by address, so this name is not checked.
         let name = ServerName::IpAddress(IpAddr::V4(Ipv4Addr::from([0, 0, 0, 0])));
-        let stream = TlsConnector::from(config).connect(name, stream).await;
+        let address = stream.peer_addr().ok();
+        let stream = TlsConnector::from(config).connect(name, BufReader::with_capacity(PEER_READ_BYTES, stream)).await;
         let stream = stream.map_err(|error| format!("it failed to authenticate as a node: {}", explain(&error)))?;
         let node = self.node_of(stream.get_ref().1.peer_certificates())?;
-        Ok((node, MaybeTlsStream::tls(TlsStream::Client(stream))))
+        Ok((node, MaybeTlsStream::tls(TlsStream::Client(stream), address)))
     }
 
     /// The number of the node that owns a verified certificate.

@@ -43,7 +43,7 @@ impl Stream for TcpStream {
     }
 }
 
-impl Stream for TlsStream<TcpStream> {
+impl<IO: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for TlsStream<IO> {
     fn into_split(self: Box<Self>) -> (ReadSide, WriteSide) {
         let (reader, writer) = tokio::io::split(*self);
         (Box::new(reader), Box::new(writer))
@@ -56,14 +56,18 @@ impl MaybeTlsStream {
         MaybeTlsStream { stream: Box::new(stream), caller, is_direct: false }
     }
 
-    pub fn tls(stream: TlsStream<TcpStream>) -> Self {
-        let (tcp, session) = stream.get_ref();
+    /// `address` is that of the other side.
+    pub fn tls<IO>(stream: TlsStream<IO>, address: Option<SocketAddr>) -> Self
+    where
+        IO: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let session = stream.get_ref().1;
         let certificate = session.peer_certificates().map(|chain| {
             crate::net::tls::certificate::named(chain).map(Arc::new).map_err(|reason| Arc::from(reason.as_str()))
         });
         let first = session.peer_certificates().and_then(|chain| Certificate::read(chain.first()?).ok());
         let certified_until_s = first.map_or(0, |first| first.end_ms / 1_000);
-        let caller = Caller { address: tcp.peer_addr().ok(), certificate, certified_until_s };
+        let caller = Caller { address, certificate, certified_until_s };
         let is_direct = session.alpn_protocol() == Some(moso_proto::direct::ALPN);
         MaybeTlsStream { stream: Box::new(stream), caller, is_direct }
     }

@@ -112,6 +112,7 @@ impl Incoming {
 }
 
 async fn accept_tls(tls: &Tls, port: Port, stream: TcpStream, counts: &Counts) -> Option<MaybeTlsStream> {
+    let address = stream.peer_addr().ok();
     let handshake = async {
         // In a long queue most clients have given up, and signing for them would keep the queue long.
         if stream.ready(tokio::io::Interest::READABLE).await?.is_read_closed() {
@@ -120,7 +121,7 @@ async fn accept_tls(tls: &Tls, port: Port, stream: TcpStream, counts: &Counts) -
         tls.acceptor(port).accept(stream).await
     };
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
-        Ok(Ok(stream)) => Some(MaybeTlsStream::tls(TlsStream::Server(stream))),
+        Ok(Ok(stream)) => Some(MaybeTlsStream::tls(TlsStream::Server(stream), address)),
         Ok(Err(error)) => {
             counts.failed.fetch_add(1, Ordering::Relaxed);
             tracing::debug!(?port, %error, "a TLS handshake failed");
