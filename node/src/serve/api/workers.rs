@@ -17,7 +17,7 @@ use crate::coordination::dispatch::{Dispatcher, Leases};
 use crate::coordination::router::Router;
 use crate::model::calls::{HeartbeatAnswer, HeartbeatCall};
 use crate::net::tls::MaybeTlsStream;
-use crate::net::woken::{Woken, when_woken};
+use crate::net::woken::Woken;
 use crate::serve::gate::connection::{Connection, Guarded};
 use crate::serve::gate::direct::DirectCall;
 use crate::serve::gate::{Gate, Held, Reason, share};
@@ -42,9 +42,10 @@ use progress::InProgress;
 use prost::Message as _;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll, ready};
 use stream::{Frames, Gone, Out, Stream, Transport};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::{Request, Response, Status, Streaming};
@@ -195,18 +196,34 @@ impl Session {
         let (mut parts, mut acks, mut window) = (InProgress::default(), HeldAcks::new(), Window::default());
         let mut leasing = Leasing::new(Woken::new().await);
         let mut reading = self.take(first, &mut parts, &mut leasing, &mut acks)?;
-        let (mut over, mut closed) =
-            (pin!(when_woken(self.api.guard.over(&self.who))), pin!(when_woken(stream.closed())));
+        let (mut over, mut closed) = (pin!(self.api.guard.over(&self.who)), pin!(stream.closed()));
+        // These seldom happen, so one flag says whether to look at any of them.
+        let seldom = Woken::new().await;
         loop {
             let mut out = v1::NodeFrame::default();
             let mut leases = Leases::default();
             let room = reading && parts.has_room(&self.api.gate);
             parts.keep_window(reading && !room, &self.api.gate)?;
+            let mut push_or_end = |context: &mut Context<'_>| {
+                if closed.as_mut().poll(context).is_ready() {
+                    // The worker is gone. Commands in progress complete by themselves, and the worker repeats the others.
+                    Poll::Ready(ControlFlow::Break(Ok(())))
+                } else if over.as_mut().poll(context).is_ready() {
+                    // The caller's token has expired or they were locked out. Reconnecting checks that.
+                    Poll::Ready(ControlFlow::Break(Err(over_now())))
+                } else {
+                    ready!(pushed.poll_recv(context)).map_or(Poll::Pending, |push| ControlFlow::Continue(push).into())
+                }
+            };
             tokio::select! {
-                // The worker is gone. Commands in progress complete by themselves, and the worker repeats the others.
-                () = &mut closed => return Ok(()),
-                // The caller's token has expired or they were locked out. Reconnecting checks that.
-                () = &mut over => return Err(over_now()),
+                happened = poll_fn(|_| seldom.poll(&mut push_or_end)) => match happened {
+                    ControlFlow::Break(end) => return end,
+                    ControlFlow::Continue(first) => {
+                        for push in std::iter::successors(Some(first), |_| pushed.try_recv().ok()) {
+                            push_into(&mut out, push, &mut self.reads.lock());
+                        }
+                    }
+                },
                 frame = poll_fn(|_| stream.poll_frame(room)) => match frame {
                     Ok(Some(frame)) => {
                         reading = self.take(frame, &mut parts, &mut leasing, &mut acks)?;
@@ -219,7 +236,6 @@ impl Session {
                 },
                 Some(part) = parts.next() => merge(&mut out, part),
                 () = acks.due() => {}
-                Some(push) = pushed.recv() => push_into(&mut out, push, &mut self.reads.lock()),
                 (reply, leased) = poll_fn(|_| leasing.poll()) => (out.lease, leases) = (Some(reply), leased),
             }
             // Everything else that is ready shares the frame.
@@ -228,9 +244,6 @@ impl Session {
                 && let Poll::Ready((reply, leased)) = leasing.poll()
             {
                 (out.lease, leases) = (Some(reply), leased);
-            }
-            while let Ok(push) = pushed.try_recv() {
-                push_into(&mut out, push, &mut self.reads.lock());
             }
             if let Some(mut out) = acks.pass(out, reading) {
                 self.advise(&mut out, &mut window);
