@@ -45,7 +45,7 @@ pub(crate) fn are_other_versions(one: u64, other: u64) -> bool {
 
 /// A number that stands for these texts, in every version of moso.
 pub(crate) fn digest(texts: &[impl AsRef<str>]) -> u64 {
-    let mut sum = ring::digest::Context::new(&ring::digest::SHA256);
+    let mut sum = aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256);
     texts.iter().flat_map(|text| [text.as_ref().as_bytes(), b"\0"]).for_each(|bytes| sum.update(bytes));
     sum.finish().as_ref()[..8].iter().fold(0, |number, &byte| number << 8 | u64::from(byte))
 }

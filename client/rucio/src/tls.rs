@@ -7,7 +7,7 @@ use crate::settings::{Settings, variable};
 use moso_fs::text::pem;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
-use rustls::crypto::ring;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -74,7 +74,7 @@ pub(crate) fn load((certificate, key): &Identity) -> std::result::Result<Certifi
         .map_err(rustls::pki_types::pem::Error::Io)
         .and_then(|bytes| PrivateKeyDer::from_pem_slice(&bytes))
         .map_err(|error| format!("cannot read an unencrypted private key from {key_file}: {error}"))?;
-    let key = ring::sign::any_supported_type(&key)
+    let key = aws_lc_rs::sign::any_supported_type(&key)
         .map_err(|_| format!("the key in {key_file} must be RSA (at least 2,048 bits), ECDSA or Ed25519"))?;
     // rustls's own check of the pair refuses the extension that makes a certificate a proxy.
     Ok(CertifiedKey::new(chain, key))

@@ -114,7 +114,8 @@ impl Error for Failure {}
 /// A new verifier for PKCE (RFC 7636), and its challenge of the method `S256`.
 pub fn new_pkce() -> (String, String) {
     let verifier = BASE64_URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>());
-    let challenge = BASE64_URL_SAFE_NO_PAD.encode(ring::digest::digest(&ring::digest::SHA256, verifier.as_bytes()));
+    let challenge =
+        BASE64_URL_SAFE_NO_PAD.encode(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, verifier.as_bytes()));
     (verifier, challenge)
 }
 
@@ -284,7 +285,7 @@ mod tests {
     #[test]
     fn the_challenge_is_the_digest_of_a_fresh_verifier() {
         let (verifier, challenge) = new_pkce();
-        let digest = ring::digest::digest(&ring::digest::SHA256, verifier.as_bytes());
+        let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, verifier.as_bytes());
         assert_eq!(BASE64_URL_SAFE_NO_PAD.decode(challenge).unwrap(), digest.as_ref());
         assert_ne!(verifier, new_pkce().0);
     }

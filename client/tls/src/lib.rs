@@ -8,7 +8,9 @@
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WantsClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{
+    CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature,
+};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
@@ -16,15 +18,9 @@ use rustls::{
 };
 use std::sync::Arc;
 
-/// The cipher suites, key exchanges and signature algorithms of every connection.
-#[expect(
-    deprecated,
-    reason = "ring has no post-quantum key exchange, but tokens and certificates already depend on it"
-)]
+/// The cipher suites, key exchanges and signature algorithms of every connection: the defaults of rustls.
 pub fn provider() -> CryptoProvider {
-    // The default begins with P-384. It costs many times as much, which matters when thousands of workers reconnect.
-    let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
-    CryptoProvider { kx_groups, ..ring::default_provider() }
+    aws_lc_rs::default_provider()
 }
 
 /// The CA certificates of the operating system. A minimal container has none.
@@ -37,7 +33,7 @@ pub fn system_certificates() -> Vec<CertificateDer<'static>> {
 pub fn trusting(trusted: Vec<CertificateDer<'static>>) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     ClientConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()
-        .expect("ring supports the default protocol versions")
+        .expect("the provider supports the default protocol versions")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Verifier::new(trusted)))
 }
@@ -131,10 +127,5 @@ mod tests {
             assert!(!accepts(Some(&other), "s3.example", 2025));
             assert!(!accepts(None, "s3.example", 2025));
         }
-    }
-
-    #[test]
-    fn the_preferred_key_exchange_is_a_cheap_one() {
-        assert_eq!(provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
     }
 }

@@ -1,15 +1,23 @@
 //! A direct connection has the rights and limits of a gRPC session.
 
-use super::raw::{direct, hello, read};
+use super::raw::{direct, hello, key_exchange, read};
 use super::token;
 use crate::common::{Cluster, run};
 use moso_client::v1::{Hello, LeaseRequest, WorkerFrame};
 use moso_local::LocalOptions;
 use moso_proto::MESSAGE_BYTES_MAX;
 use moso_proto::direct::Record;
+use rustls::{HandshakeKind, NamedGroup};
 
 async fn node() -> Cluster {
     Cluster::start_with(LocalOptions { nodes: 1, shards: 1, secure: true, ..LocalOptions::default() }).await
+}
+
+#[tokio::test]
+async fn the_key_exchange_is_post_quantum_and_takes_one_round_trip() {
+    let cluster = node().await;
+    let agreed = key_exchange(&cluster.nodes.credentials().unwrap().ca, &cluster.nodes.addrs()[0]).await;
+    assert_eq!(agreed, (NamedGroup::X25519MLKEM768, HandshakeKind::Full));
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use moso_proto::direct::{ALPN, Direct, Record};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::version::TLS12;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{ClientConfig, DEFAULT_VERSIONS, HandshakeKind, NamedGroup, RootCertStore, SupportedProtocolVersion};
 use std::path::Path;
 use std::sync::Arc;
 use tokio::net::TcpStream;
@@ -25,10 +25,14 @@ use tonic::{Request, Status, Streaming};
 
 /// The oldest version of TLS that nodes accept.
 fn config(ca: &Path, protocol: &[u8]) -> Arc<ClientConfig> {
+    config_of(&[&TLS12], ca, protocol)
+}
+
+fn config_of(versions: &[&'static SupportedProtocolVersion], ca: &Path, protocol: &[u8]) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     CertificateDer::pem_file_iter(ca).unwrap().for_each(|cert| roots.add(cert.unwrap()).unwrap());
     let provider = Arc::new(moso_tls::provider());
-    let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS12]).unwrap();
+    let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(versions).unwrap();
     let mut config = builder.with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = vec![protocol.to_vec()];
     Arc::new(config)
@@ -44,6 +48,13 @@ async fn connect(config: Arc<ClientConfig>, address: &str) -> std::io::Result<Tl
 pub async fn certificate(ca: &Path, address: &str) -> Vec<u8> {
     let stream = connect(config(ca, b"h2"), address).await.unwrap();
     stream.get_ref().1.peer_certificates().unwrap()[0].to_vec()
+}
+
+/// The key exchange on which a port agrees with moso's clients, and whether that takes a second round trip.
+pub async fn key_exchange(ca: &Path, address: &str) -> (NamedGroup, HandshakeKind) {
+    let stream = connect(config_of(DEFAULT_VERSIONS, ca, b"h2"), address).await.unwrap();
+    let session = stream.get_ref().1;
+    (session.negotiated_key_exchange_group().unwrap().name(), session.handshake_kind().unwrap())
 }
 
 pub async fn get(ca: &Path, address: &str, path: &str, token: Option<&str>) -> Reply {

@@ -1,9 +1,9 @@
 //! Keys for tokens: the private one that signs them, and sets of public ones that verify them (JWKS, RFC 7517).
 
-use super::signature::{install_provider, signer};
-use super::{Claims, TokenError};
+use super::{Claims, TokenError, install_provider};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::crypto::aws_lc::DEFAULT_PROVIDER;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -110,7 +110,7 @@ fn usable(value: serde_json::Value) -> Option<(String, PublicKey)> {
     let jwk: Jwk = serde_json::from_value(value).ok()?;
     let decode = |text: &str| URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok();
     let exactly = |text: &str| decode(text).filter(|bytes| bytes.len() == 32);
-    // Providers written in Java may add a sign byte, which ring rejects (RFC 7518, 6.3.1.1).
+    // Providers written in Java may add a sign byte, which the library rejects (RFC 7518, 6.3.1.1).
     let integer = |text: &str| Some(decode(text)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
     let key = match (jwk.kty.as_str(), jwk.crv.as_str()) {
         ("OKP", "Ed25519") => PublicKey::Ed(exactly(&jwk.x)?),
@@ -154,7 +154,7 @@ impl SigningKey {
     }
 
     fn new(id: String, algorithm: Algorithm, key: EncodingKey) -> Result<SigningKey, TokenError> {
-        signer(&algorithm, &key).map_err(unusable)?;
+        (DEFAULT_PROVIDER.signer_factory)(&algorithm, &key).map_err(unusable)?;
         Ok(SigningKey { id, algorithm, key })
     }
 
@@ -194,5 +194,5 @@ pub fn ed25519_jwk(public: &[u8]) -> serde_json::Value {
 
 /// A key's id is its digest, so no two keys have the same.
 fn key_id(public: &[u8]) -> String {
-    URL_SAFE_NO_PAD.encode(&ring::digest::digest(&ring::digest::SHA256, public).as_ref()[..12])
+    URL_SAFE_NO_PAD.encode(&aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, public).as_ref()[..12])
 }

@@ -4,7 +4,6 @@
 //! any. The token's issuer and key id determine the key, and each key is for only one algorithm.
 
 mod keys;
-mod signature;
 
 pub use jsonwebtoken::Algorithm;
 pub use keys::{KEY_SET_BYTES_MAX, KeySet, SigningKey, ed25519_jwk};
@@ -231,7 +230,7 @@ pub fn verify_at<C: DeserializeOwned>(token: &str, expected: &Expected<'_>, now_
     validation.set_audience(expected.audience);
     validation.set_required_spec_claims(&["aud"]);
     validation.validate_exp = false;
-    signature::install_provider();
+    install_provider();
     let verified = jsonwebtoken::decode::<Value>(token, &key, &validation).map_err(|error| match error.kind() {
         ErrorKind::InvalidAlgorithm => TokenError::Algorithm,
         ErrorKind::InvalidSignature => TokenError::Signature,
@@ -252,6 +251,11 @@ pub fn verify_at<C: DeserializeOwned>(token: &str, expected: &Expected<'_>, now_
         return Err(TokenError::Early);
     }
     serde_json::from_value(verified.claims).map_err(wrong)
+}
+
+/// Without this, `jsonwebtoken` would panic in a program that also enables another of its providers.
+fn install_provider() {
+    let _ = jsonwebtoken::crypto::aws_lc::DEFAULT_PROVIDER.install_default();
 }
 
 #[cfg(test)]

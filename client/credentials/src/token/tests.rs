@@ -1,11 +1,11 @@
 //! Which tokens are accepted.
 
 use super::*;
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::get_current_timestamp as now;
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _};
 use serde_json::json;
 
 const CLUSTER: &str = "prod";
@@ -123,8 +123,8 @@ fn no_algorithm_and_shared_secrets_are_refused() {
     // Uses the public key as a shared secret.
     let header = format!(r#"{{"alg":"HS256","kid":"{id}"}}"#);
     let head = forged(&header, &body, &[]);
-    let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &own.public);
-    let tag = ring::hmac::sign(&key, head.trim_end_matches('.').as_bytes());
+    let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, &own.public);
+    let tag = aws_lc_rs::hmac::sign(&key, head.trim_end_matches('.').as_bytes());
     let token = format!("{head}{}", URL_SAFE_NO_PAD.encode(tag));
     assert_eq!(own.check(&token).unwrap_err(), TokenError::Algorithm);
 }
@@ -142,7 +142,7 @@ fn what_is_no_token_is_refused() {
 fn keys_of_other_issuers_are_read() {
     let random = SystemRandom::new();
     let document = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
-    let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, document.as_ref(), &random).unwrap();
+    let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, document.as_ref()).unwrap();
     let point = pair.public_key().as_ref();
     let (x, y) = (URL_SAFE_NO_PAD.encode(&point[1..33]), URL_SAFE_NO_PAD.encode(&point[33..]));
     let set = serde_json::json!({ "keys": [

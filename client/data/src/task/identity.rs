@@ -5,8 +5,8 @@ use crate::error::{IoContext as _, Result, blocking};
 use crate::split::Jobs;
 use crate::target::{Target, Targets};
 use crate::{environment, overwrite, stamp};
+use aws_lc_rs::digest::{Context, SHA256};
 use moso_client::StagedCommand;
-use ring::digest::{Context, SHA256};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _};
@@ -83,7 +83,7 @@ fn contents(sent: &[PathBuf], written: &BTreeSet<PathBuf>) -> io::Result<u64> {
     Ok(stamp::digest(&Vec::from_iter(files)))
 }
 
-fn checksum(path: &Path) -> io::Result<ring::digest::Digest> {
+fn checksum(path: &Path) -> io::Result<aws_lc_rs::digest::Digest> {
     let (mut file, mut sum) = (BufReader::with_capacity(1 << 16, File::open(path)?), Context::new(&SHA256));
     while let part @ [_, ..] = file.fill_buf()? {
         sum.update(part);

@@ -8,7 +8,7 @@
 //! All nodes have the same keys, in a file. Each key has a number. A worker is told which key was used, and names it
 //! when it reconnects, so sessions survive a change of keys. Removing a key ends the leases of its sessions.
 
-use ring::hmac;
+use aws_lc_rs::hmac;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 

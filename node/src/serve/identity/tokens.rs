@@ -330,6 +330,6 @@ impl<T: Clone> Checked<T> {
 
 /// The digest by which a token is remembered.
 pub(super) fn digest(token: &str) -> [u8; 32] {
-    let digest = ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, token.as_bytes());
     digest.as_ref().try_into().expect("a digest has 32 bytes")
 }

@@ -3,11 +3,11 @@
 //! A node cannot create any other token. These allow only taking jobs, over which a node has full control anyway.
 
 use super::session_keys::{KeyMissing, SessionKey, SessionKeys};
+use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use moso_credentials::token::{LEEWAY_S, TokenError};
 use moso_queue::leader::rights::{Binding, Principal};
-use ring::hmac;
 use serde::{Deserialize, Serialize};
 
 /// Only a token with exactly one of these headers is checked here, so no token can choose its algorithm.

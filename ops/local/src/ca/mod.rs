@@ -21,7 +21,7 @@ use moso_credentials::token::{Claims, SigningKey, ed25519_jwk};
 use moso_proto::grant::{Grants, Named, Role, Subject, is_name};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PKCS_ECDSA_P256_SHA256, PKCS_ED25519, SanType,
+    PKCS_ED25519, SanType,
 };
 pub use renew::{Renewed, certificates_in, days_of};
 use std::collections::BTreeMap;
@@ -78,7 +78,7 @@ impl Authority {
             return Err(CaError::new(format!("{} already contains a certificate authority", folder.display())));
         }
         let authority = Authority { folder: folder.to_owned(), cluster: cluster.to_owned() };
-        let key = generate_key()?;
+        let key = KeyPair::generate().map_err(failed)?;
         let certificate = authority.ca_params().self_signed(&key).map_err(failed)?;
         let token = KeyPair::generate_for(&PKCS_ED25519).map_err(failed)?;
         let keys = serde_json::json!({ "keys": [ed25519_jwk(token.public_key_raw())] });
@@ -237,7 +237,7 @@ impl Authority {
         (params.not_before, params.not_after) = validity(days);
         let ca_key = KeyPair::from_pem(&read(&self.folder.join("ca.key"))?).map_err(failed)?;
         let issuer = Issuer::new(self.ca_params(), ca_key);
-        let key = generate_key()?;
+        let key = KeyPair::generate().map_err(failed)?;
         let certificate = params.signed_by(&key, &issuer).map_err(failed)?;
         // The key first: a node that reads the files in between finds a pair that does not match, and waits.
         private(&pair.key, &key.serialize_pem())?;
@@ -283,15 +283,10 @@ fn validity(days: u32) -> (OffsetDateTime, OffsetDateTime) {
 
 /// A random key in hexadecimal.
 fn random_key() -> Result<String> {
-    use ring::rand::{SecureRandom, SystemRandom};
+    use aws_lc_rs::rand::{SecureRandom, SystemRandom};
     let mut bytes = [0; SESSION_KEY_BYTES];
     SystemRandom::new().fill(&mut bytes).map_err(|_| CaError::new("cannot get random numbers from the system"))?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
-}
-
-/// The library's default is P-384. Its handshakes cost many times as much, which matters when thousands of workers reconnect.
-fn generate_key() -> Result<KeyPair> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)
 }
 
 fn failed(error: rcgen::Error) -> CaError {
@@ -322,14 +317,6 @@ mod tests {
             assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{}", path.display());
         }
         assert_eq!(ca.metadata().unwrap().permissions().mode() & 0o777, 0o700);
-    }
-
-    #[test]
-    fn certificates_have_the_curve_whose_handshakes_are_cheap() {
-        let (_folder, authority) = authority();
-        for path in [authority.folder.join("ca.key"), authority.node(3, &["localhost".into()], 30).unwrap().key] {
-            assert_eq!(KeyPair::from_pem(&read(&path).unwrap()).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);
-        }
     }
 
     #[test]
