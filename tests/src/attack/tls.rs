@@ -68,9 +68,9 @@ fn client_hello(version: [u8; 2], suites: &[[u8; 2]]) -> Vec<u8> {
     body.extend((suites.len() as u16 * 2).to_be_bytes());
     body.extend(suites.concat());
     body.extend([1, 0]);
-    // Extensions: signatures (ECDSA and RSA with SHA-256), groups (P-256), point formats.
+    // Extensions: signatures (ECDSA with SHA-384 and SHA-256), groups (P-256), point formats.
     body.extend([0, 24]);
-    body.extend([0, 13, 0, 6, 0, 4, 4, 3, 4, 1]);
+    body.extend([0, 13, 0, 6, 0, 4, 5, 3, 4, 3]);
     body.extend([0, 10, 0, 4, 0, 2, 0, 23]);
     body.extend([0, 11, 0, 2, 1, 0]);
     let message = [&[1, 0, 0, body.len() as u8][..], &body].concat();
