@@ -108,7 +108,7 @@ pub struct ShardSlot {
     /// Only while the shard is led here.
     pub change: Mutex<outlook::ChangeProgress>,
     /// Orders the retries and deletions that this leader prepares.
-    pub archive_turn: tokio::sync::Mutex<()>,
+    pub archive_turn: tokio::sync::Mutex<moso_queue::leader::retry::Precedence>,
     /// The days that this node's replica may delete, as of its last flush. The task that deletes them takes it.
     pub expiry: Mutex<Option<Expiry>>,
 }

@@ -2,10 +2,12 @@
 
 mod call;
 mod plan;
+mod precedence;
 mod remake;
 
 pub use call::{Amendment, Force, Priorities, RetryCall, RetryReply, StepPriorities};
 pub use plan::{Storage, Window};
+pub use precedence::Precedence;
 pub use remake::NoRemake;
 
 use crate::base::limits::{COMMAND_JOBS_MAX, LEASES_MAX};

@@ -83,7 +83,7 @@ pub(super) async fn live(local: &LocalShards, shard: u16, step: u64, from: u32) 
 }
 
 /// Hold this from reading the round until the command is applied. Otherwise small changes would keep overtaking a large one.
-pub(super) async fn turn(local: &LocalShards, shard: u16) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+pub(super) async fn turn(local: &LocalShards, shard: u16) -> Option<tokio::sync::MutexGuard<'_, retry::Precedence>> {
     Some(local.node_state.shard(shard)?.archive_turn.lock().await)
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use moso_base::error::Error;
 use moso_proto::Code;
 use moso_queue::leader::retry::{Storage, Window};
-use moso_queue::records::command::{Command, Reply};
+use moso_queue::records::command::{Command, Reply, RetryCommand};
 use moso_queue::{ArchivedTask, Fault};
 use std::ops::Range;
 
@@ -31,14 +31,24 @@ async fn run(
     call: RetryCall,
     amendment: Option<Amendment>,
 ) -> Result<RetryReply, Fault> {
-    let _turn = window::turn(local, shard).await;
+    let mut turn = window::turn(local, shard).await;
     let live = window::live(local, shard, call.task, call.from).await?;
     let plan = move || {
         let (archived, window) = archived(&live, &call)?;
-        archived.plan(&call, amendment, window, &live)
+        let steps: Vec<u64> = archived.task.parts().filter_map(|(part, _)| part.role.map(|_| part.seq)).collect();
+        Ok((archived.plan(&call, amendment, window, &live)?, call, steps))
     };
-    let (reply, retry) = on_disk(plan).await?;
-    let Some(mut retry) = retry else { return Ok(reply) };
+    let ((reply, retry), call, steps) = on_disk(plan).await?;
+    if let Some(retry) = retry {
+        commit(local, shard, retry).await?;
+    }
+    if let Some(precedence) = &mut turn {
+        precedence.note_call(&call, &steps, local.node_state.clock.mono_ms());
+    }
+    Ok(reply)
+}
+
+async fn commit(local: &LocalShards, shard: u16, mut retry: RetryCommand) -> Result<(), Fault> {
     // Without jobs, the command only changes the task, which may be what lets a full cluster drain.
     if !retry.jobs.is_empty() {
         local.admit_work(shard)?;
@@ -49,7 +59,7 @@ async fn run(
     }
     metrics::counter!("moso_retry_commands_total").increment(1);
     match local.command(shard, Command::Retry(Box::new(retry)).to_bytes().into()).await? {
-        Reply::Acted { .. } => Ok(reply),
+        Reply::Acted { .. } => Ok(()),
         other => Err(Fault::new(Code::Internal, format!("unexpected answer: {other:?}"))),
     }
 }

@@ -45,8 +45,9 @@ impl<H: Host> Control<'_, H> {
         }
         changed.iter().for_each(|range| amend.outdated.insert(range));
         let may_remake = amend.revision.is_some() && task.is_workflow;
+        let mut resumes = false;
         if request.retry {
-            self.retry_with(&Selection::Task(task.clone()), &call, Some(&amend), &mut tally).await?;
+            resumes = self.retry_with(&Selection::Task(task.clone()), &call, Some(&amend), &mut tally).await?;
             tally.check()?;
         } else {
             self.send_retry(shard_of(task.id), call, Some(Amendment { amend, force: Force::IfLive }), &mut tally)
@@ -54,20 +55,22 @@ impl<H: Host> Control<'_, H> {
             tally.changed = task.live_jobs();
         }
         if may_remake {
-            self.remake(&task, &mut tally).await;
+            resumes |= self.remake(&task, &mut tally).await;
+        }
+        if resumes {
+            self.host.resume_downstream(task.id).await;
         }
         Ok(tally)
     }
 
-    /// Reruns stale jobs at once, so that the reply names them. The shard's leader makes up for a failure.
-    async fn remake(&self, task: &TaskSummary, tally: &mut Tally) {
+    /// Reruns stale jobs at once, so that the reply names them, and returns whether there were any. The shard's leader
+    /// makes up for a failure.
+    async fn remake(&self, task: &TaskSummary, tally: &mut Tally) -> bool {
         let before = tally.changed;
         for step in [Role::Work, Role::Merge].into_iter().filter_map(|role| task.step(role)) {
             let _ = self.send_retry(shard_of(task.id), RetryCall::remake(step.seq), None, tally).await;
         }
-        if tally.changed > before {
-            self.host.resume_downstream(task.id).await;
-        }
+        tally.changed > before
     }
 
     /// Otherwise the task would have the new command or table, and the results of the old one.

@@ -17,32 +17,36 @@ impl<H: Host> Control<'_, H> {
     /// # Errors
     /// Only those that must end the whole request. If just this task is denied, `tally` says so.
     pub async fn retry(&self, retry: &Retry, selection: &Selection, tally: &mut Tally) -> Result<(), Fault> {
-        self.retry_with(selection, &retry.call, retry.continuation(selection).as_ref(), tally).await
+        if self.retry_with(selection, &retry.call, retry.continuation(selection).as_ref(), tally).await? {
+            self.host.resume_downstream(selection.task_id()).await;
+        }
+        Ok(())
     }
 
+    /// Returns whether the downstream tasks must be resumed.
     pub(super) async fn retry_with(
         &self,
         selection: &Selection,
         call: &RetryCall,
         amend: Option<&Amend>,
         tally: &mut Tally,
-    ) -> Result<(), Fault> {
+    ) -> Result<bool, Fault> {
         let (id, ownership) = (selection.task_id(), selection.ownership());
         if call.only.has_conditions() && !self.selects_any(selection, call).await? {
-            return Ok(());
+            return Ok(false);
         }
         let plan = match plan_retry(selection, call, amend, self.who)? {
-            Decision::Nothing => return Ok(()),
+            Decision::Nothing => return Ok(false),
             Decision::Forbidden { jobs } => {
                 tally.forbid(jobs, id);
-                return Ok(());
+                return Ok(false);
             }
             Decision::Run(plan) => *plan,
         };
         let shard = shard_of(id);
         if let Some(fault) = denial(self.admit(shard, ownership, &plan.steps, call.dry_run).await)? {
             tally.deny(fault, plan.steps.iter().map(|step| step.jobs).sum::<u64>().max(1), id);
-            return Ok(());
+            return Ok(false);
         }
         if !call.dry_run {
             self.host.check_capacity(shard)?;
@@ -55,7 +59,7 @@ impl<H: Host> Control<'_, H> {
             && let Some(fault) = denial(self.host.check_output_names(id).await)?
         {
             tally.deny(fault, plan.steps.iter().map(|step| step.jobs).sum::<u64>().max(1), id);
-            return Ok(());
+            return Ok(false);
         }
         let before = tally.changed;
         for step in plan.steps {
@@ -63,7 +67,7 @@ impl<H: Host> Control<'_, H> {
                 // Another task has taken its unique key.
                 Err(fault) if fault.code == Code::Conflict && task.as_ref().is_some_and(|task| task.has_unique_key) => {
                     tally.deny(fault, step.jobs, id);
-                    return Ok(());
+                    return Ok(false);
                 }
                 result => result?,
             };
@@ -79,10 +83,7 @@ impl<H: Host> Control<'_, H> {
         if *ownership.owner != *self.who.user {
             tally.foreign += tally.changed - before;
         }
-        if workflow.is_some() && (plan.continues || tally.changed > before) {
-            self.host.resume_downstream(id).await;
-        }
-        Ok(())
+        Ok(workflow.is_some() && (plan.continues || tally.changed > before))
     }
 
     /// A task without matching jobs must not be reported as forbidden or denied.
