@@ -59,7 +59,7 @@ pub struct Cluster {
     pub failing_percent: u64,
     /// Jobs take exactly their run time, so those that start together end together.
     pub is_in_lockstep: bool,
-    /// The percentage of the shards' replies that are lost.
+    /// The percentage of the requests to shards that are lost with the credit in them, and of the replies to the others.
     pub lost_percent: u64,
     /// Lost replies with leases, to a step that asked several shards.
     pub lost_of_several: usize,
@@ -319,9 +319,12 @@ impl Cluster {
     /// Asks a shard, starts the jobs that it leases, and returns their number.
     fn ask(&mut self, worker: usize, query: &LeaseQuery, part: Part) -> (u32, Findings) {
         let (shard, is_one_of_several) = (usize::from(part.shard), part.selection.other_shards > 0);
+        if self.loses_message() {
+            return Default::default();
+        }
         let known = Known(&self.facts, &self.askers);
         let (leases, findings) = shard::lease(&mut self.shards, shard, part.into_query(query), &self.facts, &known);
-        if self.lost_percent > 0 && self.dice.below(100) < self.lost_percent {
+        if self.loses_message() {
             self.lost_of_several += usize::from(is_one_of_several && !leases.is_empty());
             self.unsettled.extend(leases.into_iter().map(|lease| (worker, shard, lease)));
             return Default::default();
@@ -343,6 +346,10 @@ impl Cluster {
             assert!(used.cores <= (*cores).into() && used.gpus <= (*gpus).into(), "worker {worker} is overloaded");
         }
         (leases.len() as u32, findings)
+    }
+
+    fn loses_message(&mut self) -> bool {
+        self.lost_percent > 0 && self.dice.below(100) < self.lost_percent
     }
 
     /// Runs for some time, and returns the average cores in use by each of these users.

@@ -81,6 +81,23 @@ fn parts_do_not_oscillate_when_all_jobs_of_a_worker_end_at_once() {
 }
 
 #[test]
+fn lost_credits_and_new_leaders_favour_nobody() {
+    let mut cluster = Cluster::new(1, 3, 64, &[]);
+    many_and_one().into_iter().for_each(|(count, spec)| (0..count).for_each(|_| cluster.submit(spec.clone())));
+    (cluster.workers, cluster.lost_percent) = (vec![worker(16); 9], 10);
+    cluster.run(60);
+    let (mut ann, mut bob) = (0.0, 0.0);
+    for _ in 0..120 {
+        let at = cluster.dice.below(64) as usize;
+        cluster.shards[at].change_leader(cluster.facts.wall_ms);
+        let cores = cluster.measure(1, ["ann", "bob"]);
+        (ann, bob) = (ann + cores[0] / 120.0, bob + cores[1] / 120.0);
+    }
+    println!("lost credits and new leaders: {ann:.1} and {bob:.1} cores");
+    assert!((1.0 / 1.1..1.1).contains(&(ann / bob)) && ann + bob > 0.9 * 144.0, "{ann} and {bob} cores");
+}
+
+#[test]
 fn long_jobs_against_short_ones() {
     let short = TaskSpec { run_ms: 2_000, ..task("bob", ENDLESS) };
     check(1.0, &[], &[(5, task("ann", ENDLESS)), (1, short)], (100, pilot()));

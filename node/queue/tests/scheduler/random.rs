@@ -1,5 +1,5 @@
-//! Random clusters with caps, shares, preferences, failures, lost replies, new leaders and workers that arrive late.
-//! No limit is ever exceeded, jobs wait for the queue near their input, and all jobs finish.
+//! Random clusters with caps, shares, preferences, failures, lost credits and replies, new leaders and workers that
+//! arrive late. No limit is ever exceeded, jobs wait for the queue near their input, and all jobs finish.
 
 use crate::cluster::{Cluster, Run};
 use crate::workload::{TaskSpec, Worker, task, worker};
