@@ -16,7 +16,6 @@ pub mod metadata;
 pub mod names;
 pub mod offers;
 pub mod outlook;
-pub mod parked;
 pub mod places;
 pub mod registry;
 pub mod rejections;

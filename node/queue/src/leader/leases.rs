@@ -37,12 +37,7 @@ pub fn grant(
 /// default does not apply to them.
 pub fn ttl_ms(machine: &Machine, popped: &[Popped], queues_ms: u32) -> u32 {
     let task = popped.first().and_then(|job| machine.task_of(job.seq));
-    task.map_or(queues_ms, |task| lease_ms(&task.body_type, queues_ms))
-}
-
-/// Like [`ttl_ms`], for jobs with bodies of this type.
-pub fn lease_ms(body_type: &str, queues_ms: u32) -> u32 {
-    let for_pilot = *body_type == *pilot::BODY_TYPE;
+    let for_pilot = task.is_some_and(|task| *task.body_type == *pilot::BODY_TYPE);
     if for_pilot && queues_ms == Queue::default().lease_ttl_ms { pilot::LEASE_MS } else { queues_ms }
 }
 
