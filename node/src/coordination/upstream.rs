@@ -120,13 +120,7 @@ pub async fn resume_reopened(router: Arc<Router>) {
 
 async fn resume_in(router: &Router, shard: ShardId) {
     let Due { stale, reopened, .. } = due(&router.local, shard.0).await;
-    let Some(slot) = router.node_state.shard(shard.0) else { return };
-    for step in stale {
-        // The call that has made the jobs stale has the turn until it has claimed them.
-        if slot.archive_turn.lock().await.is_left_to_request(step, router.node_state.clock.mono_ms()) {
-            continue;
-        }
-        let step = shard.id(step);
+    for step in stale.into_iter().map(|step| shard.id(step)) {
         if let Err(fault) = resume::remake(router, step).await {
             tracing::debug!(step, reason = fault.message, "cannot rerun stale jobs; will retry");
         }

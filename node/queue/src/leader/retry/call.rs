@@ -43,6 +43,9 @@ pub struct RetryCall {
     /// The cluster's own call for the stale jobs that it [owes](crate::records::remake::Revised::owed).
     #[serde(default, skip_serializing_if = "is_default")]
     pub remakes: bool,
+    /// Such a call does nothing while a request [has precedence](super::Precedence).
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub yields: bool,
     /// Also these jobs if they have finished.
     #[serde(default)]
     pub finished: BTreeSet<u64>,

@@ -30,7 +30,7 @@ pub trait Leaders {
 pub async fn remake(leaders: &impl Leaders, step: u64) -> Result<(), Fault> {
     let ((shard, step), mut next) = (locate(step), Some(0));
     while let Some(from) = next {
-        next = leaders.retry_stale(shard, RetryCall { from, ..RetryCall::remake(step) }).await?.next;
+        next = leaders.retry_stale(shard, RetryCall { from, yields: true, ..RetryCall::remake(step) }).await?.next;
     }
     Ok(())
 }

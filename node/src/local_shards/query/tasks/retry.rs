@@ -32,18 +32,22 @@ async fn run(
     amendment: Option<Amendment>,
 ) -> Result<RetryReply, Fault> {
     let mut turn = window::turn(local, shard).await;
+    if turn.as_ref().is_some_and(|precedence| precedence.holds_back(&call, local.node_state.clock.mono_ms())) {
+        return Ok(RetryReply::default());
+    }
     let live = window::live(local, shard, call.task, call.from).await?;
     let plan = move || {
         let (archived, window) = archived(&live, &call)?;
-        let steps: Vec<u64> = archived.task.parts().filter_map(|(part, _)| part.role.map(|_| part.seq)).collect();
-        Ok((archived.plan(&call, amendment, window, &live)?, call, steps))
+        let steps = archived.task.parts().filter_map(|(part, _)| part.role.map(|_| part.seq));
+        let outdated: Vec<u64> = steps.filter(|_| call.outdates(amendment.as_ref())).collect();
+        Ok((archived.plan(&call, amendment, window, &live)?, call, outdated))
     };
-    let ((reply, retry), call, steps) = on_disk(plan).await?;
+    let ((reply, retry), call, outdated) = on_disk(plan).await?;
     if let Some(retry) = retry {
         commit(local, shard, retry).await?;
     }
     if let Some(precedence) = &mut turn {
-        precedence.note_call(&call, &steps, local.node_state.clock.mono_ms());
+        precedence.note_call(&call, &reply, &outdated, local.node_state.clock.mono_ms());
     }
     Ok(reply)
 }
