@@ -36,8 +36,10 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-/// Minimum pause of a request that found work, but none that fits its worker.
+/// A request that found work, but none that fits its worker, pauses. That work is usually about to go to another
+/// worker, so the pause begins short, and doubles up to this time.
 const UNFIT_PAUSE: Duration = Duration::from_millis(50);
+const UNFIT_PAUSE_FIRST: Duration = Duration::from_millis(1);
 /// The pause grows by this with each request that waits for the queue, so that a job that fits nobody causes at most
 /// 2,000 attempts per second.
 const UNFIT_PAUSE_EACH: Duration = Duration::from_micros(500);
@@ -155,6 +157,7 @@ impl Dispatcher {
     ) -> Result<Leased, Fault> {
         let mut gone = pin!(gone);
         let mut guards: Vec<(u32, WaitGuard)>;
+        let mut least_pause = UNFIT_PAUSE_FIRST;
         loop {
             // Join the wait queues first, so that work that arrives during the attempt wakes this request. Join again
             // in every round, because queues open and pools are created meanwhile.
@@ -174,8 +177,10 @@ impl Dispatcher {
             let mut pause = RECHECK_AFTER;
             if unfit {
                 self.wake_next(&guards.iter().map(|(source, _)| *source).collect::<Vec<_>>(), false, false);
-                pause = unfit_pause(guards.iter().map(|(_, guard)| guard.queue().waiting()).max().unwrap_or(0));
+                let waiting = guards.iter().map(|(_, guard)| guard.queue().waiting()).max().unwrap_or(0);
+                pause = unfit_pause(waiting, least_pause);
             }
+            least_pause = if unfit { UNFIT_PAUSE.min(2 * least_pause) } else { UNFIT_PAUSE_FIRST };
             // If a queue has only work that does not fit, more work in it is no reason to try again.
             let heard = guards.iter().filter(|(source, _)| !unfit || !self.has_work_in(*source));
             let mut woken: FuturesUnordered<_> = heard.map(|(_, guard)| guard.woken()).collect();
@@ -251,6 +256,8 @@ impl Dispatcher {
                 self.probe(request.query(number), name, exclusion, facts, &mut attempt).await?;
             } else if let Some(task) = request.task {
                 let shard = shard_of(task, self.node_state())?;
+                // The work of other tasks is for other requests, which must be woken instead.
+                attempt.unfit |= self.has_work(number);
                 attempt.found(self.ask_shard(shard, request.query(number), facts).await.map(|(leases, _)| leases))?;
             } else {
                 self.search(number, request, facts, &mut attempt).await?;
@@ -363,9 +370,9 @@ fn shard_of(task: TaskId, node_state: &NodeState) -> Result<u16, Fault> {
     shard.map(|shard| shard.0).ok_or_else(missing)
 }
 
-fn unfit_pause(waiting: usize) -> Duration {
+fn unfit_pause(waiting: usize, least: Duration) -> Duration {
     let each = UNFIT_PAUSE_EACH.saturating_mul(u32::try_from(waiting).unwrap_or(u32::MAX));
-    each.clamp(UNFIT_PAUSE, UNFIT_PAUSE_MAX)
+    each.clamp(least, UNFIT_PAUSE_MAX)
 }
 
 #[cfg(test)]

@@ -2,9 +2,10 @@ use super::*;
 use crate::local_shards::local::tests::leader;
 use crate::net::peer::{Answer, PeerConfig, PeerHandler, Peers};
 use crate::shared_state::inbox::Inbox;
-use crate::shared_state::request::Request;
 use crate::shared_state::request::tests::released;
+use crate::shared_state::request::{JobRequest, Request};
 use bytes::Bytes;
+use futures::FutureExt as _;
 use moso_proto::ShardId;
 use moso_store::{DataFolder, StoreId};
 use tokio::net::TcpListener;
@@ -55,9 +56,45 @@ async fn leases_go_back_unless_they_are_delivered() {
 
 #[test]
 fn a_job_that_fits_nobody_does_not_cost_more_with_more_workers() {
-    assert_eq!(unfit_pause(1), UNFIT_PAUSE);
-    assert_eq!(unfit_pause(1_000), Duration::from_millis(500));
-    assert_eq!(unfit_pause(usize::MAX), UNFIT_PAUSE_MAX);
+    let pauses = [1, 1_000, usize::MAX].map(|waiting| unfit_pause(waiting, UNFIT_PAUSE));
+    assert_eq!(pauses, [UNFIT_PAUSE, Duration::from_millis(500), UNFIT_PAUSE_MAX]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_cannot_take_a_job_wakes_the_next_and_pauses_briefly_at_first() {
+    let (router, inbox) = alone().await;
+    let (node_state, index) = (router.node_state.clone(), moso_queue::ReadyIndex::default());
+    node_state.meta.publish(moso_queue::meta::example::view(1, &[("queue", "Q", "{}")]));
+    let queue = node_state.meta.load().queue("Q").unwrap().id;
+    index.push(9, moso_queue::ClassId(0), &Arc::new(moso_queue::ClassKey { queue, ..Default::default() }), 0);
+    node_state.shards.note_used(1);
+    node_state.shard(1).unwrap().index.store(Some(Arc::new(index)));
+    let request = WorkRequest {
+        queues: vec![queue],
+        max: 1,
+        offer: WorkerOffer::default(),
+        total: Resources::default(),
+        task: Some(TaskId(ShardId(1).id(1))),
+        session: 7,
+        request: 1,
+        worker: "w".into(),
+        wait: RECHECK_AFTER,
+        capacity: None,
+        wide: Arc::default(),
+    };
+    let (dispatcher, next) = (Dispatcher::new(router), node_state.dispatch.waiting().of(queue).enter(1));
+    let (mut leasing, mut attempts_ms) = (pin!(dispatcher.lease(&request, std::future::pending())), Vec::new());
+    for now_ms in 0..20 {
+        assert!(leasing.as_mut().now_or_never().is_none());
+        if let Some((Request::Own(JobRequest::LeaseTask { reply, .. }), _)) = inbox.take() {
+            reply.none(None);
+            attempts_ms.push(now_ms);
+            assert!(leasing.as_mut().now_or_never().is_none());
+        }
+        tokio::time::advance(Duration::from_millis(1)).await;
+    }
+    assert!(next.woken().now_or_never().is_some());
+    assert!((4..=5).contains(&attempts_ms.len()), "attempts at {attempts_ms:?} virtual ms");
 }
 
 #[test]
