@@ -16,6 +16,7 @@ pub mod metadata;
 pub mod names;
 pub mod offers;
 pub mod outlook;
+pub mod parked;
 pub mod places;
 pub mod registry;
 pub mod rejections;

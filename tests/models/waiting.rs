@@ -36,7 +36,7 @@ fn wake_next(index: &Index, queue: &Queue) {
 
 /// Like `Dispatcher::lease`, but without the timeout after which a request looks again on its own.
 async fn lease(index: &Index, queue: &Arc<Queue>, passes_on: bool) -> u64 {
-    let guard = queue.enter(1);
+    let guard = queue.enter();
     loop {
         if let Some(seq) = look(index) {
             if passes_on {
@@ -92,7 +92,7 @@ fn a_request_that_gives_up_passes_its_notification_on() {
         let leaves = {
             let (index, queue) = (index.clone(), queue.clone());
             thread::spawn(move || {
-                let guard = queue.enter(1);
+                let guard = queue.enter();
                 // It looks, sleeps for a moment, and ends without looking again.
                 let found = look(&index);
                 if found.is_none() {
@@ -145,7 +145,7 @@ fn fences_keep_requests_from_missing_a_job() {
         let work = loom::sync::Arc::new(AtomicUsize::new(0));
         let (queue_there, work_there) = (queue.clone(), work.clone());
         let request = loom::thread::spawn(move || {
-            let guard = queue_there.enter(1);
+            let guard = queue_there.enter();
             if work_there.load(Relaxed) == 0 {
                 loom::future::block_on(guard.woken());
             }
@@ -176,7 +176,7 @@ fn real_requests_are_woken() {
             runtime.spawn(async move {
                 let mut taken = Vec::new();
                 while (taken.len() as u64) < JOBS / REQUESTS {
-                    let guard = queue.enter(1);
+                    let guard = queue.enter();
                     loop {
                         let found = real_look(&index);
                         if let Some(seq) = found {

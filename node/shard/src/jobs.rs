@@ -30,6 +30,7 @@ use moso_queue::records::effect::{Jump, Signal};
 use moso_queue::records::job::ClassKeyRef;
 use moso_queue::records::job::WorkDone;
 use moso_queue::{ClassId, Effects, Machine, ReadyIndex, Unwritten};
+use std::ops::Range;
 use std::sync::Arc;
 use timeouts::TimeoutTable;
 
@@ -347,10 +348,27 @@ impl<T> Core<Jobs, T> {
         let is_new =
             |seq: &u64| machine.job(*seq).is_some_and(|job| machine.now_ms() < job.changed_ms + PACED_READY_MS_MAX);
         let is_paced = jobs.iter().all(is_new);
+        self.propose_lease(jobs, to, is_paced, waiter);
+        Ok(None)
+    }
+
+    /// Number of the first job of the next submission. `None`: that depends on submissions in progress.
+    pub fn next_job(&self) -> Option<u64> {
+        // The task takes the number before its first job.
+        (self.serves() && !self.has_low()).then(|| self.machine.jobs.next_seq() + 1)
+    }
+
+    /// Proposes a lease of the jobs that the previous command submitted. `seqs` begins at the value that
+    /// [`Core::next_job`] had before that command. If the submission is refused or a duplicate, no job has these
+    /// numbers yet, and nothing is leased.
+    pub fn lease_next(&mut self, seqs: Range<u64>, to: &LeaseTo<'_>, waiter: T) {
+        self.propose_lease(seqs.collect(), to, true, waiter);
+    }
+
+    fn propose_lease(&mut self, jobs: Vec<u64>, to: &LeaseTo<'_>, is_paced: bool, waiter: T) {
         let &LeaseTo { session, worker, ttl_ms, request, queue } = to;
         let lease = Command::Lease { session, worker: worker.into(), ttl_ms, request, queue, jobs };
         self.gather(0, is_paced, Some(waiter), |entry| entry.push_command(&lease));
-        Ok(None)
     }
 
     /// Returns jobs to the index that were taken from it but not proposed. Whether they are still ready is checked when

@@ -10,7 +10,9 @@ mod search;
 
 use crate::coordination::router::Router;
 use crate::local_shards::calls::GetOffers;
+use crate::local_shards::local::COMMAND_TIMEOUT;
 use crate::shared_state::offers::Workers;
+use crate::shared_state::parked::ParkGuard;
 use crate::shared_state::places::machine;
 use crate::shared_state::request::release;
 use crate::shared_state::waiting::WaitGuard;
@@ -36,6 +38,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
+/// Maximum queues and pools for which a request is parked, so that shards can hand it new jobs directly.
+const PARKED_QUEUES_MAX: usize = 16;
 /// A request that found work, but none that fits its worker, pauses. That work is usually about to go to another
 /// worker, so the pause begins short, and doubles up to this time.
 const UNFIT_PAUSE: Duration = Duration::from_millis(50);
@@ -161,7 +165,7 @@ impl Dispatcher {
         loop {
             // Join the wait queues first, so that work that arrives during the attempt wakes this request. Join again
             // in every round, because queues open and pools are created meanwhile.
-            guards = self.enter(request);
+            guards = self.enter(&request.queues);
             let attempt = self.try_once(request).await;
             let now = Instant::now();
             let found = attempt.as_ref().is_ok_and(|attempt| !attempt.leased.leases.is_empty());
@@ -184,19 +188,41 @@ impl Dispatcher {
             // If a queue has only work that does not fit, more work in it is no reason to try again.
             let heard = guards.iter().filter(|(source, _)| !unfit || !self.has_work_in(*source));
             let mut woken: FuturesUnordered<_> = heard.map(|(_, guard)| guard.woken()).collect();
+            let mut park_guard = if unfit { None } else { self.park(request, &guards) };
             let ended = tokio::select! {
                 biased;
                 () = &mut gone => true,
+                () = given(&mut park_guard) => false,
                 Some(()) = woken.next() => false,
                 () = tokio::time::sleep(pause.min(deadline - now)) => false,
             };
             drop(woken);
-            if ended {
+            let leased = self.leave(park_guard, request.session).await?;
+            let found = !leased.leases.is_empty();
+            if ended || found || leased.unsettled {
                 let sources: Vec<u32> = guards.into_iter().map(|(source, _)| source).collect();
-                self.wake_next(&sources, false, true);
-                return Ok(Leased::default());
+                self.wake_next(&sources, found, true);
+                return Ok(leased);
             }
         }
+    }
+
+    /// Parks the request, so that a shard led here can lease jobs to it together with their submission.
+    fn park(&self, request: &WorkRequest, guards: &[(u32, WaitGuard)]) -> Option<ParkGuard<'_>> {
+        if request.task.is_some() || guards.len() > PARKED_QUEUES_MAX {
+            return None;
+        }
+        let sources = guards.iter().map(|(source, _)| *source).collect();
+        Some(self.node_state().dispatch.parked().enter(sources, request.queues.clone(), request.query(0)))
+    }
+
+    async fn leave(&self, park_guard: Option<ParkGuard<'_>>, session: u64) -> Result<Leased, Fault> {
+        let Some(park_guard) = park_guard else { return Ok(Leased::default()) };
+        let Some((shard, queue, jobs)) = park_guard.leave(COMMAND_TIMEOUT).await else { return Ok(Leased::default()) };
+        let leases = jobs.and_then(|jobs| self.router.local.hand_out(shard, jobs, &queue));
+        let mut attempt = LeaseAttempt::default();
+        attempt.found(leases.map(|leases| Leases { leases, session, router: Arc::downgrade(&self.router) }))?;
+        Ok(attempt.leased)
     }
 
     /// A queue, and those of its pools from which its workers may take work now.
@@ -219,12 +245,11 @@ impl Dispatcher {
         busy.contains(&pool)
     }
 
-    /// Joins the wait queues of a request's queues and their pools.
-    fn enter(&self, request: &WorkRequest) -> Vec<(u32, WaitGuard)> {
+    /// Joins the wait queues of these queues and their pools.
+    fn enter(&self, queues: &[u32]) -> Vec<(u32, WaitGuard)> {
         let (meta, now_ms) = (self.node_state().meta.load(), self.node_state().clock.wall_ms());
-        let sources: BTreeSet<u32> = request.queues.iter().flat_map(|&queue| meta.sources(queue, now_ms)).collect();
-        let waiting = self.node_state().dispatch.waiting();
-        sources.into_iter().map(|source| (source, waiting.of(source).enter(request.max))).collect()
+        let sources: BTreeSet<u32> = queues.iter().flat_map(|&queue| meta.sources(queue, now_ms)).collect();
+        sources.into_iter().map(|source| (source, self.node_state().dispatch.waiting().of(source).enter())).collect()
     }
 
     /// Wakes the next request if there is work left. Hints from other nodes count only if this request found work:
@@ -361,6 +386,14 @@ impl LeaseAttempt {
             Err(fault) => return Err(fault),
         }
         Ok(!self.leased.leases.is_empty())
+    }
+}
+
+/// Completes when a shard has replied to the parked request. [`Dispatcher::leave`] takes the reply.
+async fn given(park_guard: &mut Option<ParkGuard<'_>>) {
+    match park_guard {
+        Some(park_guard) => park_guard.answered().await,
+        None => std::future::pending().await,
     }
 }
 

@@ -214,7 +214,7 @@ mod tests {
         let node_state = leader().0.node_state.clone();
         node_state.set_others([2].into_iter());
         let request = Arc::new(Request { report: node_state.hints()[&2].clone(), ..Request::default() });
-        let (guard, waker) = (node_state.dispatch.waiting().of(QUEUE).enter(1), Waker::from(request.clone()));
+        let (guard, waker) = (node_state.dispatch.waiting().of(QUEUE).enter(), Waker::from(request.clone()));
         let mut woken = std::pin::pin!(guard.woken());
         assert!(woken.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
 

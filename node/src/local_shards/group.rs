@@ -1,6 +1,7 @@
 //! A replica on its reactor: runs turns of [`moso_shard::group`] with this node's log, store, clients and shared state.
 
 mod attempts;
+mod giving;
 pub mod jobs;
 mod jumps;
 mod leased;

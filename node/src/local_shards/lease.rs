@@ -90,9 +90,13 @@ impl LocalShards {
             self.node_state.dispatch.places().change_health(|health| health.started(&filter.place, jobs.len() as u32));
         }
         if !is_remote && !jobs.is_empty() {
-            self.node_state.shard(shard).inspect(|slot| slot.served_ms.store(facts.mono_ms, Ordering::Relaxed));
+            self.note_served(shard, facts.mono_ms);
         }
-        Ok((self.hand_out(shard, jobs, &filter.queue, room)?, findings))
+        Ok((self.hand_out_within(shard, jobs, &filter.queue, room)?, findings))
+    }
+
+    fn note_served(&self, shard: u16, now_ms: u64) {
+        self.node_state.shard(shard).inspect(|slot| slot.served_ms.store(now_ms, Ordering::Relaxed));
     }
 
     /// How many further shards can share a reply, if each must have room for a few of the largest recent bodies.
@@ -134,7 +138,18 @@ impl LocalShards {
     }
 
     /// Converts leased jobs to the leases that their worker gets.
-    fn hand_out(&self, shard: u16, jobs: LeasedJobs, queue: &QueueEntry, room: Room) -> Result<Vec<v1::Lease>, Fault> {
+    pub fn hand_out(&self, shard: u16, jobs: LeasedJobs, queue: &QueueEntry) -> Result<Vec<v1::Lease>, Fault> {
+        self.note_served(shard, self.node_state.clock.mono_ms());
+        self.hand_out_within(shard, jobs, queue, Room::of(&Selection::default()))
+    }
+
+    fn hand_out_within(
+        &self,
+        shard: u16,
+        jobs: LeasedJobs,
+        queue: &QueueEntry,
+        room: Room,
+    ) -> Result<Vec<v1::Lease>, Fault> {
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
@@ -359,14 +374,7 @@ mod tests {
         for last in [1, BODIES_STEP_MAX as u64 + 1] {
             let (reply, mut answer) = LeaseReply::new(7, Arc::downgrade(&inbox));
             reply.send(Ok((1..last).map(job).chain([LeasedJob { body: Body::Stored(last), ..job(last) }]).collect()));
-            let fault = shards
-                .hand_out(
-                    1,
-                    answer.try_recv().unwrap().unwrap(),
-                    &QueueEntry::default(),
-                    Room::of(&Selection::default()),
-                )
-                .unwrap_err();
+            let fault = shards.hand_out(1, answer.try_recv().unwrap().unwrap(), &QueueEntry::default()).unwrap_err();
             assert_eq!(fault.code, moso_proto::Code::NotLeader);
             assert_eq!(released(&inbox), Some((7, (1..=last).collect::<Vec<u64>>())));
         }
@@ -383,12 +391,7 @@ mod tests {
             let (reply, mut answer) = LeaseReply::new(7, Arc::downgrade(&inbox));
             let jobs = (1..=2).map(|seq| LeasedJob { body: Body::Here(vec![0_u8; bytes].into()), ..job(seq) });
             reply.send(Ok(jobs.collect()));
-            let leases = shards.hand_out(
-                1,
-                answer.try_recv().unwrap().unwrap(),
-                &QueueEntry::default(),
-                Room::of(&Selection::default()),
-            );
+            let leases = shards.hand_out(1, answer.try_recv().unwrap().unwrap(), &QueueEntry::default());
             assert_eq!(leases.map(|leases| leases.len()).map_err(|fault| fault.code), expected);
         }
     }

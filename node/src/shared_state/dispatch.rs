@@ -2,6 +2,7 @@
 
 use super::live::LiveJobs;
 use super::offers::Offers;
+use super::parked::ParkedRequests;
 use super::places::KnownPlaces;
 use super::registry::WorkerRegistry;
 use super::updates::Updates;
@@ -55,6 +56,7 @@ impl Accounting {
 #[derive(Default)]
 pub struct DispatchState {
     waiting: WaitQueues,
+    parked: ParkedRequests,
     busy: SkipSet<u32>,
     offers: Offers,
     places: KnownPlaces,
@@ -71,6 +73,10 @@ impl DispatchState {
 
     pub fn waiting(&self) -> &WaitQueues {
         &self.waiting
+    }
+
+    pub fn parked(&self) -> &ParkedRequests {
+        &self.parked
     }
 
     /// Queues and pools that have work, and possibly some that no longer do.

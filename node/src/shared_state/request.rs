@@ -132,6 +132,11 @@ impl LeaseReply {
         (LeaseReply { answer, session, inbox }, receiver)
     }
 
+    /// The same reply, but jobs go back to the shard of this inbox.
+    pub fn from(self, inbox: Weak<Inbox<Request>>) -> Self {
+        LeaseReply { inbox, ..self }
+    }
+
     pub fn send(self, jobs: Result<Vec<LeasedJob>, Fault>) {
         let LeaseReply { answer, session, inbox } = self;
         let _ = answer.send(jobs.map(|jobs| LeasedJobs { jobs, session, inbox, short: None }));

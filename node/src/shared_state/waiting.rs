@@ -10,8 +10,6 @@ use std::sync::Arc;
 pub struct WaitQueue {
     notify: Notify,
     waiting: AtomicUsize,
-    /// How many jobs the request that entered last can take.
-    credit: AtomicUsize,
 }
 
 impl WaitQueue {
@@ -30,9 +28,8 @@ impl WaitQueue {
         self.waiting.load(Ordering::Relaxed)
     }
 
-    /// Joins the wait queue for up to `credit` jobs, until the returned guard is dropped.
-    pub fn enter(self: &Arc<Self>, credit: usize) -> WaitGuard {
-        self.credit.store(credit, Ordering::Relaxed);
+    /// Joins the wait queue until the returned guard is dropped.
+    pub fn enter(self: &Arc<Self>) -> WaitGuard {
         self.waiting.fetch_add(1, Ordering::AcqRel);
         fence(Ordering::SeqCst);
         WaitGuard { queue: self.clone() }
@@ -83,11 +80,6 @@ impl WaitQueues {
         self.queues.load().get(&queue).is_some_and(|waiters| waiters.wake_one())
     }
 
-    /// Estimates how many jobs the next request that is woken for a queue can take.
-    pub fn credit(&self, queue: u32) -> usize {
-        self.queues.load().get(&queue).map_or(0, |waiters| waiters.credit.load(Ordering::Relaxed))
-    }
-
     /// Number of waiting requests by queue.
     pub fn waiting(&self) -> Vec<(u32, u64)> {
         self.queues
@@ -107,7 +99,7 @@ mod tests {
     #[test]
     fn a_wake_between_looking_and_waiting_is_kept() {
         let queues = WaitQueues::default();
-        let guard = queues.of(7).enter(1);
+        let guard = queues.of(7).enter();
         queues.wake(7);
         assert_eq!(guard.woken().now_or_never(), Some(()));
         assert_eq!(guard.woken().now_or_never(), None, "one wake is one look");
@@ -116,7 +108,7 @@ mod tests {
     #[test]
     fn one_is_woken_and_passes_the_wake_on_if_it_leaves() {
         let queues = WaitQueues::default();
-        let (first, second) = (queues.of(7).enter(1), queues.of(7).enter(1));
+        let (first, second) = (queues.of(7).enter(), queues.of(7).enter());
         let (mut one, mut two) = (Box::pin(first.woken()), Box::pin(second.woken()));
         assert_eq!((one.as_mut().now_or_never(), two.as_mut().now_or_never()), (None, None));
         queues.wake(7);
@@ -128,10 +120,10 @@ mod tests {
     #[test]
     fn nobody_is_woken_for_a_queue_that_nobody_asks_for() {
         let queues = WaitQueues::default();
-        drop(queues.of(7).enter(1));
+        drop(queues.of(7).enter());
         queues.wake(7);
         queues.wake(8);
-        assert_eq!(queues.of(7).enter(1).woken().now_or_never(), None);
+        assert_eq!(queues.of(7).enter().woken().now_or_never(), None);
         assert!(queues.waiting().is_empty());
     }
 }

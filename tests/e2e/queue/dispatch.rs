@@ -61,7 +61,36 @@ async fn a_cap_is_never_exceeded_though_all_nodes_lease_at_once() {
 }
 
 #[tokio::test]
-async fn a_whole_task_for_which_a_worker_waits_is_leased_in_one_entry() {
+async fn a_job_for_which_a_worker_waits_is_leased_with_its_submission() {
+    const JOBS: u64 = 60;
+    let cluster = Cluster::start().await;
+    cluster.queue("Q").await;
+    let done = Arc::new(AtomicUsize::new(0));
+    for address in cluster.nodes.addrs() {
+        let (worker, done) = (Worker::new(&cluster.client).queue("Q").slots(4).node(address.as_str()), done.clone());
+        tokio::spawn(worker.run(move |_| {
+            done.fetch_add(1, Ordering::SeqCst);
+            std::future::ready(JobOutcome::finished())
+        }));
+    }
+    cluster.ended_task(cluster.submit_array(task("Q"), 1).await.task_id).await;
+    let shards = async || cluster.client.cluster().await.unwrap().shards;
+    let before: u64 = shards().await.iter().map(|shard| shard.commit).sum();
+    for job in 1..=JOBS {
+        cluster.submit_one(task("Q")).await;
+        until("it has run", async || done.load(Ordering::SeqCst) as u64 == job + 1).await;
+    }
+    until("the nodes have counted them", async || {
+        shards().await.iter().map(|shard| shard.ended).sum::<u64>() == JOBS + 1
+    })
+    .await;
+    let entries = shards().await.iter().map(|shard| shard.commit).sum::<u64>() - before;
+    // A submission, a lease and a result would each be one. Now and then, no request waits yet.
+    assert!(entries < JOBS * 3 - JOBS / 3, "{entries} entries for {JOBS} jobs");
+}
+
+#[tokio::test]
+async fn a_whole_task_for_which_a_worker_waits_is_leased_with_its_submission() {
     const TASKS: usize = 30;
     let cluster = Cluster::start().await;
     cluster.queue("Q").await;
@@ -86,8 +115,8 @@ async fn a_whole_task_for_which_a_worker_waits_is_leased_in_one_entry() {
     })
     .await;
     let entries = shards().await.iter().map(|shard| shard.commit).sum::<u64>() - before;
-    // The submission and the lease are one each, and the cluster makes a few of its own at the start.
-    assert!(entries < 3 * TASKS as u64, "{entries} entries for {TASKS} tasks");
+    // A submission and a lease would each be one, and the cluster makes a few of its own at the start.
+    assert!(entries < 2 * TASKS as u64, "{entries} entries for {TASKS} tasks");
 }
 
 #[tokio::test]

@@ -1,5 +1,9 @@
 //! Picks the jobs for a worker from a shard's ready index.
 
+mod at_once;
+
+pub use at_once::NewJobs;
+
 use super::Place;
 use super::caps::Capped;
 use super::facts::Facts;
@@ -13,7 +17,7 @@ use super::withheld::Withheld;
 use crate::base::limits::LEASE_JOBS_MAX;
 use crate::meta::{MetaView, QueueEntry};
 use crate::records::class::ClassKey;
-use moso_proto::counts::Counts;
+use moso_proto::counts::{self, Counts};
 use moso_proto::object::QueueState;
 use moso_proto::v1::Resources;
 use std::sync::Arc;
@@ -44,6 +48,32 @@ pub struct Recipient {
     pub queue: u32,
     /// Only jobs that lose nothing if this attempt fails.
     pub spare_only: bool,
+}
+
+impl Recipient {
+    pub(crate) fn room(&self) -> Room {
+        Room { resources: Some(self.total), counts: self.counts.clone() }
+    }
+}
+
+/// What is left of a recipient's resources while jobs are added to a lease.
+pub(crate) struct Room {
+    /// `None`: one of them is used up.
+    resources: Option<Resources>,
+    counts: Counts,
+}
+
+impl Room {
+    /// Takes what a job needs, and returns whether it fits.
+    pub(crate) fn take(&mut self, class: &ClassKey) -> bool {
+        let needs = class.needs();
+        let fits =
+            self.resources.is_some_and(|left| left.fits(&needs)) && counts::take(&mut self.counts, &class.counts());
+        if fits {
+            self.resources = self.resources.and_then(|left| left.without(&needs));
+        }
+        fits
+    }
 }
 
 /// Which jobs a worker takes.

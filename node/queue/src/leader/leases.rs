@@ -8,7 +8,6 @@ use crate::dispatch::ready::Popped;
 use crate::dispatch::usage::{Claimant, InUse, Usage};
 use crate::meta::MetaView;
 use crate::{ClassKey, Machine, Task};
-use moso_proto::counts::{self, Counts};
 use moso_proto::object::Queue;
 use moso_proto::v1::Resources;
 use moso_proto::{JobState, pilot};
@@ -23,11 +22,8 @@ pub fn grant(
     meta: &MetaView,
     now_ms: u64,
 ) -> Grant {
-    let (fitting, left) = if to.spare_only {
-        with_spare_attempt(machine, picked)
-    } else {
-        within_total(machine, picked, to.total, &to.counts)
-    };
+    let (fitting, left) =
+        if to.spare_only { with_spare_attempt(machine, picked) } else { within_total(machine, picked, to) };
     let mut grant = within_caps(machine, &fitting, to.queue, quotas, meta, now_ms);
     grant.over.extend(left);
     grant
@@ -37,7 +33,12 @@ pub fn grant(
 /// default does not apply to them.
 pub fn ttl_ms(machine: &Machine, popped: &[Popped], queues_ms: u32) -> u32 {
     let task = popped.first().and_then(|job| machine.task_of(job.seq));
-    let for_pilot = task.is_some_and(|task| *task.body_type == *pilot::BODY_TYPE);
+    task.map_or(queues_ms, |task| lease_ms(&task.body_type, queues_ms))
+}
+
+/// Like [`ttl_ms`], for jobs with bodies of this type.
+pub(crate) fn lease_ms(body_type: &str, queues_ms: u32) -> u32 {
+    let for_pilot = *body_type == *pilot::BODY_TYPE;
     if for_pilot && queues_ms == Queue::default().lease_ttl_ms { pilot::LEASE_MS } else { queues_ms }
 }
 
@@ -49,26 +50,13 @@ fn with_spare_attempt(machine: &Machine, popped: Vec<Popped>) -> (Vec<Popped>, V
     })
 }
 
-/// Splits jobs into those that can run at once with `total` and `counts`, and the rest.
-fn within_total(
-    machine: &Machine,
-    popped: Vec<Popped>,
-    total: Resources,
-    counts: &Counts,
-) -> (Vec<Popped>, Vec<Popped>) {
-    if total == Resources::default() && counts.is_empty() {
+/// Splits jobs into those that the recipient can run at once, and the rest.
+fn within_total(machine: &Machine, popped: Vec<Popped>, to: &Recipient) -> (Vec<Popped>, Vec<Popped>) {
+    if to.total == Resources::default() && to.counts.is_empty() {
         return (popped, Vec::new());
     }
-    let (mut left, mut free) = (Some(total), counts.clone());
-    popped.into_iter().partition(|job| {
-        let Some(class) = machine.classes().find(job.class) else { return true };
-        let needs = class.key.needs();
-        let fits = left.is_some_and(|left| left.fits(&needs)) && counts::take(&mut free, &class.key.counts());
-        if fits {
-            left = left.and_then(|left| left.without(&needs));
-        }
-        fits
-    })
+    let mut room = to.room();
+    popped.into_iter().partition(|job| machine.classes().find(job.class).is_none_or(|class| room.take(&class.key)))
 }
 
 /// Jobs that were taken from the ready index.
@@ -248,7 +236,7 @@ mod tests {
         assert_eq!((grant.taken, grant.short), (vec![(ann.clone(), 2)], Some(ann)));
 
         let total = Resources { cores: 5, ..Resources::default() };
-        let (fitting, rest) = within_total(&machine, popped, total, &Counts::new());
+        let (fitting, rest) = within_total(&machine, popped, &Recipient { total, ..Recipient::default() });
         assert_eq!((fitting.len(), rest.len()), (2, 18));
     }
 }

@@ -69,7 +69,7 @@ impl Machine {
     }
 
     /// Makes the body type a part of the classes, so that only workers that understand it get the jobs.
-    pub(super) fn note_body_type(&self, submit: &mut Submit) {
+    pub fn note_body_type(&self, submit: &mut Submit) {
         if !self.level.classes_have_body_type() {
             return;
         }

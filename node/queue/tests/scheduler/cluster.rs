@@ -8,7 +8,7 @@ use moso_queue::dispatch::askers::{Asker, Askers};
 use moso_queue::dispatch::choice::{Dice, Ledger, Search};
 use moso_queue::dispatch::facts::Facts;
 use moso_queue::dispatch::hints::QueueHint;
-use moso_queue::dispatch::pick::Preferences;
+use moso_queue::dispatch::pick::{NewJobs, Preferences, Recipient};
 use moso_queue::dispatch::preference::{Better, Places};
 use moso_queue::dispatch::query::{Findings, LeaseQuery, Part};
 use moso_queue::dispatch::share::ShareOrder;
@@ -16,7 +16,7 @@ use moso_queue::dispatch::usage::{InUse, Usage};
 use moso_queue::leader::leases::usage;
 use moso_queue::meta::example::view;
 use moso_queue::records::command::{Action, JobResult, Outcome, Submit, SubmitJob, Target};
-use moso_queue::{ClassKey, Command};
+use moso_queue::{ClassKey, Command, Reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -65,6 +65,8 @@ pub struct Cluster {
     pub lost_of_several: usize,
     /// The worker, shard and attempt of the leases in lost replies. They return to their shards in the next tick.
     unsettled: Vec<(usize, usize, (u64, u32))>,
+    /// The number of submissions that were leased in their own entry.
+    pub leased_at_once: usize,
     /// The number of replies with jobs that workers have got.
     pub replies: usize,
     /// How many shards the requests have asked: in total, and the most for one that got jobs.
@@ -111,6 +113,7 @@ impl Cluster {
             lost_percent: 0,
             lost_of_several: 0,
             unsettled: Vec::new(),
+            leased_at_once: 0,
             replies: 0,
             asked: 0,
             asked_max: 0,
@@ -136,9 +139,38 @@ impl Cluster {
             ..Submit::default()
         };
         let at = self.dice.below(self.shards.len() as u64) as usize;
-        self.numbers.insert((at, self.shards[at].machine.next_seq()), self.tasks.len());
-        self.shards[at].apply(&Command::Submit(Box::new(submit)), self.facts.wall_ms);
+        let (task, taker) = (self.shards[at].machine.next_seq(), self.taker(at, &submit));
+        let (jobs, submit) = ((task + 1..).take(submit.jobs.len()).collect(), Command::Submit(Box::new(submit)));
+        self.numbers.insert((at, task), self.tasks.len());
         self.tasks.push(spec);
+        let Some((worker, Recipient { session, ttl_ms, queue, .. })) = taker else {
+            self.shards[at].apply(&submit, self.facts.wall_ms);
+            return;
+        };
+        let lease = Command::Lease { session, worker: "w".into(), ttl_ms, request: 0, queue, jobs };
+        let reply = self.shards[at].apply_together(&[&submit, &lease], self.facts.wall_ms);
+        let Reply::Leased(leases) = reply else { panic!("the lease has failed") };
+        self.start(worker, at, &leases);
+        self.workers[worker].asks_ms = self.facts.wall_ms;
+        self.leased_at_once += 1;
+    }
+
+    /// The worker at a shard's node whose credit is parked, and takes all jobs of a submission.
+    fn taker(&self, shard: usize, submit: &Submit) -> Option<(usize, Recipient)> {
+        let (Facts { meta, wall_ms, .. }, node) = (&self.facts, self.node_of(shard));
+        let jobs = NewJobs::of(submit, self.shards[shard].ready.index(), *wall_ms)?;
+        let has_work = |source: u32| {
+            self.shards.iter().enumerate().any(|(at, shard)| match self.node_of(at) == node {
+                true => !shard.ready.index().is_empty(source),
+                false => self.nodes[node].hints[at].iter().any(|hint| hint.queue == source && hint.ready > 0),
+            })
+        };
+        let mut waiting = self.workers.iter().enumerate().filter(|(at, one)| one.waits && self.node_of(*at) == node);
+        waiting.find_map(|(at, one)| {
+            let query = one.request(at, meta.queue(one.queue).unwrap().id).0;
+            let (filter, to) = jobs.offer_to(query, meta, &Known(&self.facts, &self.askers), *wall_ms)?;
+            (!filter.sources.into_iter().any(has_work)).then_some((at, to))
+        })
     }
 
     /// The shard of a task, and its number there.
@@ -260,7 +292,9 @@ impl Cluster {
                         continue;
                     }
                     Some(true) => self.asked_max = self.asked_max.max(step),
-                    None => self.workers[worker].asks_ms = facts.wall_ms + IDLE_MS,
+                    None => {
+                        (self.workers[worker].asks_ms, self.workers[worker].waits) = (facts.wall_ms + IDLE_MS, true)
+                    }
                 }
                 let needs: Vec<_> = self.runs[before..].iter().map(|run| self.tasks[run.task].class.needs()).collect();
                 let mut wide = self.workers[worker].wide;
@@ -329,12 +363,19 @@ impl Cluster {
             self.unsettled.extend(leases.into_iter().map(|lease| (worker, shard, lease)));
             return Default::default();
         }
-        let (node, left, started_ms) = (self.node_of(worker), findings.left.clone().unwrap(), self.facts.wall_ms);
+        let (node, left) = (self.node_of(worker), findings.left.clone().unwrap());
         let hints = Arc::make_mut(&mut self.nodes[node].hints[shard]);
         hints.retain(|old| left.iter().all(|new| new.queue != old.queue));
         hints.extend(left);
         self.asked += 1;
-        for &lease in &leases {
+        self.start(worker, shard, &leases);
+        (leases.len() as u32, findings)
+    }
+
+    fn start(&mut self, worker: usize, shard: usize, leases: &[(u64, u32)]) {
+        let started_ms = self.facts.wall_ms;
+        for &lease in leases {
+            self.workers[worker].waits = false;
             let task = self.numbers[&(shard, self.shards[shard].machine.job(lease.0).unwrap().task)];
             let (run_ms, taken) = (self.tasks[task].run_ms, InUse::of(&self.tasks[task].class, 1));
             let ends_ms = started_ms + if self.is_in_lockstep { run_ms } else { run_ms / 2 + self.dice.below(run_ms) };
@@ -345,7 +386,6 @@ impl Cluster {
             (used.cores, used.gpus) = (used.cores + taken.cores, used.gpus + taken.gpus);
             assert!(used.cores <= (*cores).into() && used.gpus <= (*gpus).into(), "worker {worker} is overloaded");
         }
-        (leases.len() as u32, findings)
     }
 
     fn loses_message(&mut self) -> bool {

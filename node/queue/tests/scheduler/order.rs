@@ -161,3 +161,15 @@ fn ranks_apply_to_tasks_of_every_shape() {
         assert_eq!(order, [2, 1, 0].map(|task| vec![task; jobs as usize]).concat());
     }
 }
+
+#[test]
+fn a_waiting_worker_gets_a_task_with_its_submission_unless_older_jobs_wait() {
+    let mut cluster = Cluster::new(1, 1, 1, &[]);
+    cluster.workers = vec![worker(4)];
+    cluster.tick();
+    for (jobs, started) in [(2, 2), (3, 0), (1, 0)] {
+        cluster.submit(TaskSpec { is_array: false, ..task("ann", jobs) });
+        assert_eq!(cluster.started_of(cluster.tasks.len() - 1), started, "the task of {jobs} jobs");
+        cluster.workers[0].waits = true;
+    }
+}

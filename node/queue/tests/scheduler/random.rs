@@ -105,12 +105,15 @@ fn check(cluster: &Cluster, caps: &Caps) -> Result<(), String> {
     within("jobs far from their input", 0, sum(&|run, spec| is_far(run, spec).into()))
 }
 
-/// Returns the number of replies that were lost while other shards answered the same request.
-fn simulate(seed: u64) -> Result<usize, String> {
+/// Returns the number of replies that were lost while other shards answered the same request, and of submissions that
+/// were leased at once.
+fn simulate(seed: u64) -> Result<(usize, usize), String> {
     let (mut cluster, caps) = cluster(seed);
     let tasks = 3 + cluster.dice.below(12) as usize;
+    // Rare submissions find workers that wait.
+    let ticks_per_task = [8, 8, 40][cluster.dice.below(3) as usize];
     for _ in 0..TICKS_MAX {
-        if cluster.tasks.len() < tasks && cluster.dice.below(8) == 0 {
+        if cluster.tasks.len() < tasks && cluster.dice.below(ticks_per_task) == 0 {
             let spec = any_task(&mut cluster.dice);
             cluster.submit(spec);
         }
@@ -121,7 +124,7 @@ fn simulate(seed: u64) -> Result<usize, String> {
         cluster.tick();
         check(&cluster, &caps)?;
         if cluster.tasks.len() == tasks && cluster.shards.iter().all(|shard| shard.machine.live() == 0) {
-            return Ok(cluster.lost_of_several);
+            return Ok((cluster.lost_of_several, cluster.leased_at_once));
         }
     }
     let classes = cluster.shards.iter().flat_map(|shard| shard.machine.classes().iter());
@@ -136,5 +139,6 @@ fn limits_hold_and_all_jobs_finish() {
     let (from, to) = seeds.split_once("..").expect("MOSO_SEEDS must have the form FROM..TO");
     let seeds: std::ops::Range<u64> = from.parse().unwrap()..to.parse().unwrap();
     let run = |seed| simulate(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
-    println!("{} replies from one of several shards were lost", seeds.map(run).sum::<usize>());
+    let (lost, at_once) = seeds.map(run).fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
+    println!("{lost} replies from one of several shards were lost, and {at_once} submissions were leased at once");
 }

@@ -43,13 +43,18 @@ impl Shard {
     }
 
     pub fn apply(&mut self, command: &Command, now_ms: u64) -> Reply {
+        self.apply_together(&[command], now_ms)
+    }
+
+    /// Applies the commands as one entry, and returns the reply to the last.
+    pub fn apply_together(&mut self, commands: &[&Command], now_ms: u64) -> Reply {
         let (mut entry, mut effects, mut replies) = (EntryBuilder::default(), Effects::default(), Vec::new());
-        entry.push_command(command);
+        commands.iter().for_each(|command| entry.push_command(command));
         self.machine.apply(entry.finish(now_ms), &mut effects, &mut replies).unwrap();
         self.ready.take_effects(&self.machine, &effects, &mut Vec::new());
         self.has_changed = true;
-        assert!(!matches!(replies[0], Reply::Refused(_)), "{replies:?}");
-        replies.remove(0)
+        assert!(!replies.iter().any(|reply| matches!(reply, Reply::Refused(_))), "{replies:?}");
+        replies.pop().unwrap()
     }
 
     pub fn hints(&self, queues: impl Iterator<Item = u32>, facts: &Facts) -> Vec<QueueHint> {

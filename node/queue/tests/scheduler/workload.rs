@@ -54,6 +54,8 @@ pub struct Worker {
     pub is_pilot: bool,
     /// When it asks next. The first time is its arrival.
     pub asks_ms: u64,
+    /// Its last request has got nothing, so its credit stands.
+    pub waits: bool,
     pub used: InUse,
     pub used_mib: u32,
     pub wide: Option<WideJob>,
@@ -67,6 +69,7 @@ pub fn worker(cores: u32) -> Worker {
         memory_mib: 0,
         is_pilot: false,
         asks_ms: 0,
+        waits: false,
         used: InUse::default(),
         used_mib: 0,
         wide: None,

@@ -1,6 +1,7 @@
 //! The core of a shard with one replica, driven by the test: how its leader handles commands, leases and time.
 
 mod clocks;
+mod giving;
 mod levels;
 mod setbacks;
 mod writes;

@@ -82,7 +82,7 @@ async fn a_request_that_cannot_take_a_job_wakes_the_next_and_pauses_briefly_at_f
         capacity: None,
         wide: Arc::default(),
     };
-    let (dispatcher, next) = (Dispatcher::new(router), node_state.dispatch.waiting().of(queue).enter(1));
+    let (dispatcher, next) = (Dispatcher::new(router), node_state.dispatch.waiting().of(queue).enter());
     let (mut leasing, mut attempts_ms) = (pin!(dispatcher.lease(&request, std::future::pending())), Vec::new());
     for now_ms in 0..20 {
         assert!(leasing.as_mut().now_or_never().is_none());

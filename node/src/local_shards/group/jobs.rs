@@ -288,7 +288,14 @@ impl Group<JobShard> {
 
     fn take(&mut self, request: Request, now: u64, cx: &Context<'_>) {
         match request {
-            Request::Command { bytes, reply } if is_submission(&bytes) => self.command(&bytes, reply, now),
+            Request::Command { bytes, reply } if is_submission(&bytes) => {
+                let taker = self.taker(&bytes, cx);
+                if self.command(&bytes, reply, now)
+                    && let Some(taker) = taker
+                {
+                    self.give(taker, now);
+                }
+            }
             Request::Command { bytes, reply } => {
                 let bytes = rules::add_to(bytes, self.core().state(), cx.node_state);
                 self.raft.core().log_progress_before(&bytes);
@@ -362,11 +369,11 @@ impl Group<JobShard> {
         self.kind.quotas.collect(call, now_ms, used)
     }
 
-    fn command(&mut self, bytes: &[u8], reply: CommandReply, now: u64) {
+    /// Returns whether the command will be proposed.
+    fn command(&mut self, bytes: &[u8], reply: CommandReply, now: u64) -> bool {
         self.kind.stages.gather(now);
-        if let Err((rejected, waiter)) = self.raft.core().command(bytes, Waiter::Command(reply, now)) {
-            self.reject(rejected, waiter);
-        }
+        let taken = self.raft.core().command(bytes, Waiter::Command(reply, now));
+        taken.map_err(|(rejected, waiter)| self.reject(rejected, waiter)).is_ok()
     }
 
     /// Encodes a result from a worker without a session, using the session that holds the attempt's lease, if known

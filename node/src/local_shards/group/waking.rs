@@ -15,7 +15,7 @@ pub(super) fn wake_waiting(
 ) {
     let Some(queue) = machine.classes().find(class).map(|class| class.key.queue) else { return };
     let ready = index.map_or(u64::MAX, |index| index.ready(queue));
-    let little = ready <= 1 || ready <= dispatch.waiting().credit(queue) as u64;
+    let little = ready <= 1 || ready <= dispatch.parked().most(queue).into();
     if little {
         dispatch.updates().keep(queue);
     }

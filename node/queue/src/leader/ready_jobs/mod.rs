@@ -102,7 +102,7 @@ impl ReadyJobs {
 
     /// Updates the index after an entry was applied. Appends the classes that have got jobs to `classes`.
     pub fn take_effects(&mut self, machine: &Machine, effects: &Effects, classes: &mut Vec<ClassId>) {
-        // A later command of the same entry may have changed or ended a job.
+        // A later command of the same entry may have leased or ended a job.
         let ready = effects.ready.iter().filter_map(|&(seq, class, priority)| {
             machine
                 .job(seq)
