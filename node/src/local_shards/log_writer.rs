@@ -21,6 +21,7 @@ use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
+use tokio::sync::mpsc;
 
 /// Maximum queued tasks. Each shard has few appends in flight, so the queue fills only if the disk hangs. Reactors then
 /// block, and other nodes take over their leaderships.
@@ -55,8 +56,8 @@ const QUICK_BYTES_MAX: usize = 64 << 10;
 pub struct LogWriter {
     /// Boxed, because the channel allocates its full capacity from the start.
     tasks: Sender<Box<LogTask>>,
-    /// Wakes the thread.
-    wake: Sender<()>,
+    /// Wakes the thread. A channel of crossbeam would spin after each write, although the next is a commit away.
+    wake: mpsc::Sender<()>,
     shared: Arc<Shared>,
 }
 
@@ -86,7 +87,7 @@ impl LogWriter {
         health: &HealthState,
         clock: Clock,
     ) -> std::io::Result<(Self, std::thread::JoinHandle<()>)> {
-        let ((tasks, queued), (wake, woken)) = (bounded(QUEUE), bounded(1));
+        let ((tasks, queued), (wake, mut woken)) = (bounded(QUEUE), mpsc::channel(1));
         let shared = Arc::new(Shared {
             log,
             disk: health.disk().clone(),
@@ -103,7 +104,7 @@ impl LogWriter {
         let writer = shared.clone();
         let thread = std::thread::Builder::new().name("log-writer".into()).spawn(move || {
             let _guard = moso_base::supervisor::EssentialThread("log writer");
-            for () in woken {
+            while woken.blocking_recv().is_some() {
                 while writer.write_next(&writer.tasks.lock(), &mut Waker::wake) {}
             }
         })?;

@@ -82,6 +82,8 @@ impl SharedRocks {
         database.create_missing_column_families(true);
         // There are several column families and no WAL, so only atomic flushes keep them consistent.
         database.set_atomic_flush(true);
+        // Otherwise the buffer of each new table is copied into fresh memory four times, as it grows to 1 MiB.
+        database.set_writable_file_max_buffer_size(64 << 10);
         database.set_write_buffer_manager(&memtables);
         database.set_max_open_files(options.open_files);
 

@@ -20,6 +20,7 @@ const LONGER_MS: u64 = 2_000;
 
 pub fn observe(session: u64, results: &mut [JobResult], jobs: &Machine, node_state: &NodeState) {
     note_returns(session, results, jobs, node_state);
+    let machine = std::cell::LazyCell::new(|| machine(jobs.worker(session)));
     for result in results {
         let has_failed = matches!(result.outcome, Outcome::Failed | Outcome::FailedForGood);
         let has_finished = result.outcome == Outcome::Finished;
@@ -34,7 +35,7 @@ pub fn observe(session: u64, results: &mut [JobResult], jobs: &Machine, node_sta
             task: (jobs.shard().0, job.task),
             owner: class.owner.clone(),
             handler: class.handler(),
-            place: Place { queue: class.queue, machine: machine(jobs.worker(session)) },
+            place: Place { queue: class.queue, machine: (*machine).clone() },
             leased_ms: job.leased_ms,
             ended_ms: node_state.clock.wall_ms().max(jobs.now_ms()),
         };
