@@ -161,7 +161,8 @@ impl Dispatcher {
     ) -> Result<Leased, Fault> {
         let mut gone = pin!(gone);
         let mut guards: Vec<(u32, WaitGuard)>;
-        let mut least_pause = UNFIT_PAUSE_FIRST;
+        // An attempt for a task costs its shard's reactor time, and any backlog of other tasks is unfit work.
+        let (mut least_pause, usual_pause) = (UNFIT_PAUSE_FIRST, request.task.map_or(UNFIT_PAUSE, |_| RECHECK_AFTER));
         loop {
             // Join the wait queues first, so that work that arrives during the attempt wakes this request. Join again
             // in every round, because queues open and pools are created meanwhile.
@@ -180,11 +181,13 @@ impl Dispatcher {
             };
             let mut pause = RECHECK_AFTER;
             if unfit {
-                self.wake_next(&guards.iter().map(|(source, _)| *source).collect::<Vec<_>>(), false, false);
+                // A request for a task has not tried the hints that may have woken it.
+                let hinted = request.task.is_some() && least_pause == UNFIT_PAUSE_FIRST;
+                self.wake_next(&guards.iter().map(|(source, _)| *source).collect::<Vec<_>>(), hinted, false);
                 let waiting = guards.iter().map(|(_, guard)| guard.queue().waiting()).max().unwrap_or(0);
                 pause = unfit_pause(waiting, least_pause);
             }
-            least_pause = if unfit { UNFIT_PAUSE.min(2 * least_pause) } else { UNFIT_PAUSE_FIRST };
+            least_pause = if unfit { usual_pause.min(2 * least_pause) } else { UNFIT_PAUSE_FIRST };
             // If a queue has only work that does not fit, more work in it is no reason to try again.
             let heard = guards.iter().filter(|(source, _)| !unfit || !self.has_work_in(*source));
             let mut woken: FuturesUnordered<_> = heard.map(|(_, guard)| guard.woken()).collect();

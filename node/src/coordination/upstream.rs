@@ -121,7 +121,7 @@ pub async fn resume_reopened(router: Arc<Router>) {
 async fn resume_in(router: &Router, shard: ShardId) {
     let Due { stale, reopened, .. } = due(&router.local, shard.0).await;
     for step in stale.into_iter().map(|step| shard.id(step)) {
-        if let Err(fault) = resume::remake(router, step).await {
+        if let Err(fault) = resume::remake(router, step, true).await {
             tracing::debug!(step, reason = fault.message, "cannot rerun stale jobs; will retry");
         }
     }

@@ -18,7 +18,8 @@ use crate::base::limits::LEASE_JOBS_MAX;
 use crate::meta::{MetaView, QueueEntry};
 use crate::records::class::ClassKey;
 use moso_proto::counts::{self, Counts};
-use moso_proto::object::QueueState;
+use moso_proto::object::{Queue, QueueState};
+use moso_proto::pilot;
 use moso_proto::v1::Resources;
 use std::sync::Arc;
 
@@ -94,6 +95,13 @@ pub struct LeaseFilter {
     /// The maximum cores of all jobs together.
     cores: u64,
     is_probe: bool,
+}
+
+/// The lease duration for jobs with bodies of this type, in a queue whose duration is `queues_ms`. PanDA's pilots rarely
+/// report, so the default does not apply to them.
+pub(crate) fn lease_ms(body_type: &str, queues_ms: u32) -> u32 {
+    let for_pilot = *body_type == *pilot::BODY_TYPE;
+    if for_pilot && queues_ms == Queue::default().lease_ttl_ms { pilot::LEASE_MS } else { queues_ms }
 }
 
 /// The offer as restricted by the queue's current state. `None`: the worker gets nothing from the queue.

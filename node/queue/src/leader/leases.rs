@@ -2,15 +2,14 @@
 
 use super::ready_jobs::{ready_records, unmade};
 use crate::dispatch::caps::Capped;
-use crate::dispatch::pick::{LeaseFilter, Preferences, Recipient};
+use crate::dispatch::pick::{LeaseFilter, Preferences, Recipient, lease_ms};
 use crate::dispatch::quotas::ShardQuotas;
 use crate::dispatch::ready::Popped;
 use crate::dispatch::usage::{Claimant, InUse, Usage};
 use crate::meta::MetaView;
 use crate::{ClassKey, Machine, Task};
-use moso_proto::object::Queue;
+use moso_proto::JobState;
 use moso_proto::v1::Resources;
-use moso_proto::{JobState, pilot};
 use std::collections::BTreeSet;
 
 /// Grants those of the picked jobs that the recipient can run at the same time and that the shard's quotas allow.
@@ -29,17 +28,10 @@ pub fn grant(
     grant
 }
 
-/// The lease duration for these jobs, in a queue whose duration is `queues_ms`. PanDA's pilots rarely report, so the
-/// default does not apply to them.
+/// The lease duration for these jobs, in a queue whose duration is `queues_ms`.
 pub fn ttl_ms(machine: &Machine, popped: &[Popped], queues_ms: u32) -> u32 {
     let task = popped.first().and_then(|job| machine.task_of(job.seq));
     task.map_or(queues_ms, |task| lease_ms(&task.body_type, queues_ms))
-}
-
-/// Like [`ttl_ms`], for jobs with bodies of this type.
-pub(crate) fn lease_ms(body_type: &str, queues_ms: u32) -> u32 {
-    let for_pilot = *body_type == *pilot::BODY_TYPE;
-    if for_pilot && queues_ms == Queue::default().lease_ttl_ms { pilot::LEASE_MS } else { queues_ms }
 }
 
 /// Splits jobs into those that have another attempt if one fails without their fault, and the rest.
@@ -210,7 +202,7 @@ mod tests {
     #[test]
     fn pilots_have_long_leases_unless_the_queue_says_otherwise() {
         for (body_type, queues, expected) in
-            [("panda", 60_000, pilot::LEASE_MS), ("panda", 300_000, 300_000), ("shell", 60_000, 60_000)]
+            [("panda", 60_000, moso_proto::pilot::LEASE_MS), ("panda", 300_000, 300_000), ("shell", 60_000, 60_000)]
         {
             let (machine, popped) = submitted(&["ann"], body_type);
             assert_eq!(ttl_ms(&machine, &popped, queues), expected, "{body_type} {queues}");

@@ -113,7 +113,7 @@ impl Requests {
             for step in duties::stale_steps(machine).into_iter().map(|step| machine.shard().id(step)) {
                 if self.running.iter().all(|request| request.kind != Kind::Remake(step)) {
                     self.start(Kind::Remake(step), machine.now_ms(), async move |host| {
-                        resume::remake(host, step).await
+                        resume::remake(host, step, true).await
                     });
                 }
             }

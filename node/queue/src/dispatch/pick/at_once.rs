@@ -3,11 +3,10 @@
 //! The jobs are not in the ready index yet. This is therefore only for jobs among which there is nothing to choose:
 //! they are alike, all start together, and no other job of their queue waits in the shard.
 
-use super::{LeaseFilter, Preferences, Recipient};
+use super::{LeaseFilter, Preferences, Recipient, lease_ms};
 use crate::dispatch::caps::Capped;
 use crate::dispatch::query::LeaseQuery;
 use crate::dispatch::ready::ReadyIndex;
-use crate::leader::leases::lease_ms;
 use crate::meta::MetaView;
 use crate::records::class::ClassKey;
 use crate::records::command::Submit;

@@ -26,11 +26,11 @@ pub trait Leaders {
     async fn retry_stale(&self, shard: u16, call: RetryCall) -> Result<RetryReply, Fault>;
 }
 
-/// Reruns the stale jobs of the task or step with this ID, if they are due.
-pub async fn remake(leaders: &impl Leaders, step: u64) -> Result<(), Fault> {
+/// Reruns the stale jobs of the task or step with this ID, if they are due. See [`RetryCall::yields`].
+pub async fn remake(leaders: &impl Leaders, step: u64, yields: bool) -> Result<(), Fault> {
     let ((shard, step), mut next) = (locate(step), Some(0));
     while let Some(from) = next {
-        next = leaders.retry_stale(shard, RetryCall { from, yields: true, ..RetryCall::remake(step) }).await?.next;
+        next = leaders.retry_stale(shard, RetryCall { from, yields, ..RetryCall::remake(step) }).await?.next;
     }
     Ok(())
 }
@@ -48,7 +48,7 @@ pub async fn readers_of(leaders: &impl Leaders, id: u64) -> Result<Vec<(u64, Res
         results.push((reader, leaders.resume(reader, outputs, remade.clone()).await));
         if remade.is_some() {
             // If this fails, the reader's leader does it.
-            let _ = remake(leaders, reader).await;
+            let _ = remake(leaders, reader, true).await;
         }
     }
     if let Some(remade) = remade.filter(|_| results.iter().all(|(_, result)| result.is_ok())) {

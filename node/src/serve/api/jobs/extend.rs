@@ -83,7 +83,7 @@ impl JobsApi {
                 let outdates = !changed_jobs.is_empty();
                 if outdates {
                     // If this fails, the shard's leader does it.
-                    let _ = resume::remake(&*self.router, task_id).await;
+                    let _ = resume::remake(&*self.router, task_id, false).await;
                 }
                 // The node that took the first call may have failed before it came here.
                 if summary.is_workflow && (summary.has_ended || repeated || outdates) {
