@@ -20,7 +20,8 @@ fn run(seeds: impl IntoIterator<Item = u64>) -> Coverage {
 
 /// Runs a part of the fixed seeds, and checks that all kinds of events happen often enough.
 fn fixed(seeds: impl IntoIterator<Item = u64>) {
-    let coverage = run(seeds);
+    // A watch extends its task in only about one seed of fifty, such as these.
+    let coverage = run(seeds.into_iter().chain([205, 262]));
     let least = [
         ("Submit", 1_000),
         ("Lease", 1_000),
