@@ -44,9 +44,7 @@ async fn the_service_workload_loses_no_job_when_a_node_is_killed() {
 async fn the_grid_workload_loses_no_job() {
     let report = soak("grid --mix users=12,queues=2,workers=6,slots=10,largest-task=20,mistake=100,retried=30%").await;
     let counts = &report["counts"];
-    let has_had_all = counts["retried"].as_u64() > Some(0) && counts["in_killed_tasks"].as_u64() >= Some(100);
-    // The bench skips the remaining incidents once it has given up a load that the machine cannot sustain.
-    assert!(has_had_all || report["overload"].is_string(), "{counts}");
+    assert!(counts["retried"].as_u64() > Some(0) && counts["in_killed_tasks"].as_u64() >= Some(100), "{counts}");
 }
 
 #[needs(time)]
